@@ -51,9 +51,13 @@ pub(crate) struct Global {
     )]
     db: Option<OsString>,
 
-    /// The keyspace to work in.
-    #[arg(long, global = true, value_name = "NAME", default_value = DEFAULT_KEYSPACE)]
-    keyspace: String,
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME",
+        help = "The keyspace to work in [default: default]"
+    )]
+    keyspace: Option<String>,
 
     #[arg(
         long,
@@ -120,8 +124,10 @@ impl Global {
         Ok(Target {
             certs,
             user: self.user.clone(),
+            is_db_given: db.is_some(),
             db: Name(db.unwrap_or_else(|| DEFAULT_DB.into())),
-            keyspace: self.keyspace.clone(),
+            keyspace: self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE).to_string(),
+            is_keyspace_given: self.keyspace.is_some(),
             memory_bytes: memory.0,
         })
     }

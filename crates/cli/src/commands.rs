@@ -47,7 +47,7 @@ use signal_hook::flag::register_conditional_shutdown;
 use crate::args::{Cli, Command, Global};
 use crate::exit::{self, Result};
 use crate::output::Output;
-use crate::target::{DEFAULT_KEYSPACE, Target};
+use crate::target::Target;
 
 /// The state that every command gets.
 pub(crate) struct Context {
@@ -56,14 +56,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Returns the keyspace that `--keyspace` names, unless that is the default.
-    fn named_keyspace(&self) -> Option<&str> {
-        Some(&self.target.keyspace[..]).filter(|name| *name != DEFAULT_KEYSPACE)
-    }
-
     /// Warns if `--keyspace` is given to a command that takes all keyspaces.
     fn warn_of_keyspace(&self, instead: &str) {
-        if self.named_keyspace().is_some() {
+        if self.target.is_keyspace_given {
             exit::say(&format!("--keyspace has no effect here: {instead}"));
         }
     }

@@ -59,6 +59,10 @@ pub(crate) fn write<T>(
             let what = "another program is writing it: wait for its end, or name another file";
             return Err(Failure::new(format!("{}: {what}", shown(path))));
         }
+        Err(Refused::InTheWay(error)) => {
+            let failure = Failure::io(&partial, "replace this unfinished file")(error);
+            return Err(failure.and("; remove it, or name another file"));
+        }
         Err(Refused::By(error)) if replaced.is_some() && refuses_new_files(&error) => {
             let file = File::options().write(true).truncate(true).open(&target);
             let file = file.map_err(Failure::io(path, "open"))?;
@@ -70,15 +74,15 @@ pub(crate) fn write<T>(
     };
     let written = write(&file).and_then(|written| {
         file.sync_all().map_err(Failure::io(&partial, "sync"))?;
-        put_in_place(&file, &partial, &target, replaced.as_ref())
-            .map_err(Failure::io(path, "replace"))?;
         Ok(written)
     });
-    if written.is_err() {
-        // An incomplete file is useless, and its space is needed if the disk is full.
-        let _ = fs::remove_file(&partial);
-    }
-    written
+    // An incomplete file is useless, and its space is needed if the disk is full.
+    let written = written.inspect_err(|_| _ = fs::remove_file(&partial))?;
+    // A complete one stays: the old file may be gone, if it had to be overwritten.
+    put_in_place(&file, &partial, &target, replaced.as_ref()).map_err(|error| {
+        Failure::io(path, "replace")(error).and(&format!("; all is in {}", shown(&partial)))
+    })?;
+    Ok(written)
 }
 
 /// Opens a device, a pipe or an open file. A file is appended to, because it contains the output of
@@ -119,6 +123,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 enum Refused {
     /// Another process is writing it.
     InUse,
+    /// One was left behind, by another user for example, and cannot be removed.
+    InTheWay(io::Error),
     By(io::Error),
 }
 
@@ -139,8 +145,8 @@ fn create(
     let new = || File::options().write(true).read(true).create_new(true).mode(mode).open(partial);
     let file = match new() {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            lock(&File::open(partial)?)?;
-            fs::remove_file(partial)?;
+            lock(&File::open(partial).map_err(Refused::InTheWay)?)?;
+            fs::remove_file(partial).map_err(Refused::InTheWay)?;
             new()?
         }
         created => created?,

@@ -24,6 +24,11 @@ static TYPED: OnceLock<String> = OnceLock::new();
 
 static FILE: SecretFile<String> = SecretFile::new();
 
+/// Returns true if [`log_in`] has a user or a token.
+pub(crate) fn has_login(user: Option<&str>) -> bool {
+    user.is_some() || ["HOLM_USER", "HOLM_TOKEN"].into_iter().any(|name| variable(name).is_some())
+}
+
 /// Adds what the user has named to the options of a connection.
 ///
 /// # Errors

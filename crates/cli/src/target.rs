@@ -15,7 +15,7 @@ use server::paths;
 use crate::commands::status::HERE;
 use crate::exit::{Code, Failure, Result};
 use crate::form::shown;
-use crate::login::log_in;
+use crate::login::{has_login, log_in};
 use crate::store::{self, Keyspace, Store, Waiting};
 
 /// The folder in which a restore into an empty directory works.
@@ -41,7 +41,11 @@ impl fmt::Display for Name {
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) db: Name,
+    /// True if a flag or a variable has named it, even as the default.
+    pub(crate) is_db_given: bool,
     pub(crate) keyspace: String,
+    /// True if `--keyspace` was given, even as the default.
+    pub(crate) is_keyspace_given: bool,
     /// The folder of the certificates for servers with TLS.
     pub(crate) certs: Option<PathBuf>,
     /// The user of a server.
@@ -69,13 +73,13 @@ impl Target {
     /// Changes the target, if another one was given.
     pub(crate) fn choose(&mut self, db: Option<String>) {
         if let Some(db) = db {
-            self.db = Name(db.into());
+            (self.db, self.is_db_given) = (Name(db.into()), true);
         }
     }
 
     /// Changes the target to a server, if the user named none.
     pub(crate) fn serves_by_default(&mut self, url: &str) {
-        if self.db.0 == DEFAULT_DB {
+        if !self.is_db_given {
             self.db = Name(url.into());
         }
     }
@@ -108,7 +112,7 @@ impl Target {
         match self.place() {
             // A folder that was there before keeps its mode, and those inside are private.
             Ok(Place::Directory(path)) => is_open(&path) && is_open(&path.join("tables")),
-            Ok(Place::Servers(_)) => self.user.is_none() && self.certs.is_none(),
+            Ok(Place::Servers(_)) => !has_login(self.user.as_deref()) && self.certs.is_none(),
             Err(_) => false,
         }
     }

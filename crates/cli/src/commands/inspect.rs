@@ -32,7 +32,7 @@ pub(crate) struct Args {
     #[arg(value_parser = paths::parser())]
     file: Option<PathBuf>,
 
-    /// Shows each write of each transaction (wal).
+    /// Shows each write of each transaction (wal); not for a node of a cluster.
     #[arg(long)]
     writes: bool,
 }

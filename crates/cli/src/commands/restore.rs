@@ -1,9 +1,12 @@
 //! `holm restore`.
 
 use std::ffi::OsString;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use base::Timestamp;
+use env::{Disk, RealDisk};
 use holm_backup::{Backups, Error, RestoreOptions, Restored, Selection, time};
 use serde_json::json;
 use transaction::ID_AHEAD_MS_MAX;
@@ -109,7 +112,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             let backups = db.wait(backups)?;
             let restored = db.wait(watched(&backups, backups.restore(&db, &options)));
             // If the database has failed, asking it would take as long again.
-            if matches!(restored, Err(Error::Damaged { .. } | Error::Place { .. })) {
+            if matches!(
+                restored,
+                Err(Error::Damaged { .. } | Error::Place { .. } | Error::Full { .. })
+            ) {
                 db.wait(warn_if_half_restored(&db));
             }
             if let Err(Error::Database(_)) = restored
@@ -182,6 +188,7 @@ fn restore_new(
     // First, so that a wrong target leaves no directory.
     let runtime = crate::store::runtime()?;
     let backups = runtime.block_on(backups)?;
+    claim(&unfinished)?;
     let db = other.create_to_fill()?.asynchronous()?;
     let restored = db.wait(watched(&backups, backups.restore(&db, options)));
     let filled = db.wait(db.now());
@@ -237,14 +244,23 @@ fn unfinished(directory: &Path) -> Result<PathBuf> {
         }
         _ => return Err(Failure::usage(format!("{}: name a new directory", shown(directory)))),
     };
-    match unfinished.exists() {
-        false => Ok(unfinished),
-        true => Err(Failure::new(format!(
-            "{} is of a restore or a copy that still runs, or was interrupted: if none runs, \
-             remove it",
-            shown(&unfinished)
-        ))),
+    if unfinished.exists() { Err(taken(&unfinished)) } else { Ok(unfinished) }
+}
+
+/// Creates that folder, which only one of two restores can. The opening reports other errors.
+fn claim(unfinished: &Path) -> Result {
+    let _ = unfinished.parent().map(|parent| RealDisk.create_dir_all(parent));
+    match DirBuilder::new().mode(0o700).create(unfinished) {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(taken(unfinished)),
+        _ => Ok(()),
     }
+}
+
+fn taken(unfinished: &Path) -> Failure {
+    Failure::new(format!(
+        "{} is of a restore or a copy that still runs, or was interrupted: if none runs, remove it",
+        shown(unfinished)
+    ))
 }
 
 #[cfg(test)]

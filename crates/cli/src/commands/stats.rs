@@ -204,8 +204,9 @@ fn lines_of_directory(stats: &Stats, ahead: Duration) -> Vec<(&'static str, Stri
 /// Estimates the number of rows without reading any. Old versions are counted as well, and each
 /// tombstone is assumed to hide one version.
 fn rows_estimate(stats: &Stats) -> u64 {
-    let row = |level: &LevelStats| level.entries.saturating_sub(2 * level.tombstones);
-    let in_tables: u64 = stats.engine.levels.iter().map(row).sum();
+    let sum = |of: fn(&LevelStats) -> u64| stats.engine.levels.iter().map(of).sum::<u64>();
+    // What a tombstone hides mostly lies in a deeper level.
+    let in_tables = sum(|it| it.entries).saturating_sub(2 * sum(|it| it.tombstones));
     in_tables + stats.engine.memtable_keys as u64
 }
 

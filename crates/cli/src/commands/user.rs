@@ -114,6 +114,16 @@ impl Rights {
     fn grants(&self) -> Result<Vec<Grant>> {
         let (keyspace, prefix) = match &self.place {
             None => (String::new(), Vec::new()),
+            // A variable that is not set would give the rights to all keyspaces.
+            Some(place) if place.is_empty() => {
+                let what = "the place is empty: name a keyspace, or leave it out for all keyspaces";
+                return Err(Failure::usage(what));
+            }
+            // Or to all keys of one.
+            Some(place) if place.split_once('/').is_some_and(|(_, prefix)| prefix.is_empty()) => {
+                let what = "the prefix is empty: name one, or leave the / out for all keys";
+                return Err(Failure::usage(what));
+            }
             Some(place) => {
                 let (keyspace, prefix) = place.split_once('/').unwrap_or((place, ""));
                 let prefix =
@@ -199,7 +209,7 @@ fn change_rights(
     change: fn(Grant) -> Change,
     done: &str,
 ) -> Result {
-    if what.place.is_none() && context.named_keyspace().is_some() {
+    if what.place.is_none() && context.target.is_keyspace_given {
         return Err(Failure::usage(
             "--keyspace does not limit rights: write the keyspace after them, or leave --keyspace \
              out for all keyspaces",

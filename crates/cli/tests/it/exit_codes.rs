@@ -60,6 +60,55 @@ fn a_reader_that_has_had_enough_is_no_failure() {
     }
 }
 
+/// The advice was to run the lines after the last one, which commits half of the transaction.
+#[test]
+fn a_script_whose_reader_has_left_goes_on_with_the_begin_of_its_transaction() {
+    let bed = Bed::new();
+    let puts: String = (0..40_000).map(|i| format!("put key{i} 1\n")).collect();
+    bed.write("script", format!("use shop\nput a 1\nbegin\n{puts}commit\n"));
+    let said = String::from_utf8(bed.sh("holm shell < script | head -n 5").stdout).unwrap();
+    let advice = "line 3 was rolled back: run the lines after 2, in the keyspace \"shop\"";
+    assert!(said.contains(advice), "{said}");
+}
+
+#[test]
+fn secrets_in_the_wrong_place_are_not_repeated() {
+    let (bed, key) = (Bed::new(), "5e".repeat(32));
+    let (address, url) = (format!("ada:{key}@host"), format!("holm://ada:{key}@host"));
+    bed.write("holm.toml", format!("backup = s3://{address}/folder\n"));
+    for arguments in [
+        &["--db", &url, "get", "a"][..],
+        &["--db", &format!("http://{address}"), "get", "a"],
+        &["config", "print", "--effective", "--join", &address],
+        &["config", "print", "--effective", "--config", "holm.toml"],
+        &["config", "print", "--effective", "--backup", "b", "--backup-key", &key],
+    ] {
+        let said = bed.holm(arguments, b"");
+        assert!(said.code == 2 && said.out.is_empty() && !said.err.contains(&key), "{said:?}");
+    }
+}
+
+/// A variable that was not set turned the encryption of backups off.
+#[test]
+fn an_empty_flag_turns_no_protection_off() {
+    for flag in ["--join", "--backup", "--backup-key"] {
+        let said = Bed::new().holm(&["config", "print", "--effective", flag, ""], b"");
+        assert!(said.code == 2 && said.err.contains("it is empty"), "{said:?}");
+    }
+}
+
+/// The segment of that name in the database was shown.
+#[test]
+fn a_segment_that_lies_elsewhere_is_not_taken_for_that_of_the_database() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    bed.ok(&["inspect", "wal", "0000000001.wal"]);
+    bed.write("0000000001.wal", "of another database");
+    for file in ["0000000001.wal", "missing/0000000001.wal"] {
+        assert_eq!(bed.holm(&["inspect", "wal", file], b"").code, 1, "{file}");
+    }
+}
+
 #[test]
 fn damage_is_a_failure_also_if_the_reader_has_left() {
     let bed = Bed::new();

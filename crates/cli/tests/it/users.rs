@@ -151,8 +151,9 @@ fn a_running_scan_ends_with_its_user() {
         for number in 0..64 {
             db.put(&keys, [number], vec![number; 1 << 20]).await.unwrap();
         }
-        Admin::new(&url).unwrap().set_password("root", PASSWORD).await.unwrap();
         let admin = Admin::with(&url, &root).unwrap();
+        admin.set_password("root", PASSWORD).await.unwrap();
+        // From here on it has to log in.
         admin.set_password("ada", PASSWORD).await.unwrap();
         admin.grant("ada", Grant { right: Right::Read.into(), ..Grant::default() }).await.unwrap();
         let db = Options::new().user("ada", PASSWORD).open(&url).await.unwrap();
@@ -288,10 +289,31 @@ fn certificates_name_users() {
     assert!(said.code == 1 && said.err.contains("ada has the right no more: read"), "{said:?}");
     assert_eq!(bed.holm(&["grant", "ada", "read", "default\r"], b"").code, 1);
     // It gave the right to all keyspaces.
-    assert_eq!(bed.holm(&["--keyspace", "orders", "grant", "ada", "read"], b"").code, 2);
+    for place in ["", "default/"] {
+        assert_eq!(bed.holm(&["grant", "ada", "read", place], b"").code, 2);
+    }
+    for keyspace in ["orders", "default"] {
+        assert_eq!(bed.holm(&["--keyspace", keyspace, "grant", "ada", "read"], b"").code, 2);
+    }
     assert!(!bed.ok(&["user"]).contains("default/a"));
     bed.ok(&["grant", "ada", "read", "default/a"]);
     bed.ok(&["revoke", "ada", "read", "default/a"]);
+}
+
+/// Only `--user` counted as a login.
+#[test]
+fn only_its_owner_can_read_an_export_that_needs_a_login() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    bed.holm(&["--db", &served.url(), "user", "add", "root"], PASSWORD.as_bytes());
+    let token = text(&by(&bed, "root", &served, "user token root --for 1d"));
+    let token = format!("HOLM_TOKEN={}", token.lines().next().unwrap());
+    for login in [format!("HOLM_USER=root HOLM_PASSWORD='{PASSWORD}'"), token] {
+        let export = format!("{login} holm --db {} export rows.jsonl", served.url());
+        let script = format!("umask 022; {export} && stat -c %a rows.jsonl && rm rows.jsonl");
+        let said = Said::from(bed.sh(&script));
+        assert!(text(&said).ends_with("600\n"), "{said:?}");
+    }
 }
 
 #[test]

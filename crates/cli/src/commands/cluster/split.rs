@@ -32,7 +32,11 @@ pub(crate) async fn split_at(
         let mut failure = Ok(());
         for (key, answer) in keys.iter().zip(answers) {
             match answer {
-                Ok(shard) => say_split(context, shard, keyspace, key)?,
+                Ok(shard) => match say_split(context, shard, keyspace, key) {
+                    // That would end the program as a success, with splits left to do.
+                    Err(Failure::OutputClosed) => {}
+                    said => said?,
+                },
                 Err(error) => failure = failure.and(Err(error)),
             }
         }

@@ -10,7 +10,6 @@ use crate::commands::Context;
 use crate::exit::{Failure, Result};
 use crate::progress;
 use crate::table::{count, grouped};
-use crate::target::DEFAULT_KEYSPACE;
 
 /// The beginning of the address of a running etcd.
 const SCHEME: &str = "etcd://";
@@ -20,7 +19,7 @@ pub(super) fn run(context: &mut Context, from: &str) -> Result {
         let what = "--from takes no user and password: set ETCDCTL_USER and ETCDCTL_PASSWORD";
         return Err(Failure::usage(what));
     }
-    if ![DEFAULT_KEYSPACE, "etcd"].contains(&context.target.keyspace.as_str()) {
+    if context.target.is_keyspace_given && context.target.keyspace != "etcd" {
         let what = "the keys of an etcd always go to the keyspace etcd: leave out --keyspace";
         return Err(Failure::usage(what));
     }

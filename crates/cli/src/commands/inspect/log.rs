@@ -19,8 +19,9 @@ use crate::table::{bytes, count};
 pub(super) fn run(context: &mut Context, file: Option<&Path>, with_writes: bool) -> Result {
     // A segment of a copy has the same name as one of the database.
     let of_file = file.and_then(|file| {
+        let file = std::path::absolute(file).ok()?;
         let directory = file.parent().filter(|folder| folder.ends_with("wal"))?.parent()?;
-        let directory = Path::new(".").join(directory);
+        let directory = directory.to_path_buf();
         Directory::read_id(&RealDisk, &directory).ok().map(|id| (directory, id))
     });
     let (directory, id) = of_file.map_or_else(|| database(context), Ok)?;
@@ -74,8 +75,13 @@ pub(super) fn run(context: &mut Context, file: Option<&Path>, with_writes: bool)
 
 /// Returns the range of log positions in a segment's file.
 fn part_of(file: &Path, segments: &[SegmentSummary]) -> Result<std::ops::Range<u64>> {
-    let name = file.file_name();
-    match segments.iter().find(|segment| segment.path.file_name() == name) {
+    // A name alone stands for the segment of the database, unless such a file is here.
+    let found = file.canonicalize().ok();
+    let is_it = |segment: &&SegmentSummary| match found {
+        Some(_) => segment.path.canonicalize().ok() == found,
+        None => segment.path.file_name() == Some(file.as_os_str()),
+    };
+    match segments.iter().find(is_it) {
         Some(segment) => Ok(segment.base.0..segment.end.0),
         None => Err(Failure::new(format!(
             "{}: this is no segment in use of the database's log: `holm inspect wal` lists them",
@@ -122,6 +128,14 @@ fn print(context: &mut Context, record: &Record<'_>, with_writes: bool) -> Resul
             object["keys"] = all.collect();
         }
         return context.output.json(&object);
+    }
+    if record.group != wal::EMBEDDED_GROUP {
+        // What the entry of a shard writes is decided when it is applied.
+        let Record { lsn, group, term, index, timestamp, .. } = record;
+        let bytes = text::count(record.payload.len() as u64, "byte");
+        return context.output.line(&format!(
+            "position {lsn} group {group} term {term} index {index} @{timestamp} {kind}: {bytes}"
+        ));
     }
     context.output.line(&format!(
         "position {} index {} @{} {kind}: {}, {}",

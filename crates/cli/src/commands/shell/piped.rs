@@ -22,6 +22,38 @@ use crate::text_input::{TextInput, encoding, refuse};
 /// Maximum length of a line in bytes: a key and a value of 8 MiB, with every byte as `\xNN`.
 const LINE_BYTES_MAX: usize = 36 << 20;
 
+/// The place from which a script that has stopped can be run again: never inside a transaction.
+struct Rest {
+    line: u64,
+    /// The keyspace in use before that line.
+    keyspace: String,
+}
+
+impl Rest {
+    /// Moves to the line that comes next, unless that belongs to a transaction that has begun.
+    fn follow(&mut self, session: &Session, line: u64) {
+        if !session.is_after_begin() {
+            self.line = line;
+            self.keyspace.clone_from(&session.keyspace);
+        }
+    }
+
+    fn rolled_back(&self, session: &Session) -> String {
+        match session.is_in_transaction() {
+            true => format!(", and the transaction of line {} was rolled back", self.line),
+            false => String::new(),
+        }
+    }
+
+    fn advice(&self, first_keyspace: &str) -> String {
+        let advice = format!("run the lines after {}", self.line - 1);
+        match self.keyspace == first_keyspace {
+            true => advice,
+            false => format!("{advice}, in the keyspace {:?}", self.keyspace),
+        }
+    }
+}
+
 /// Runs the commands on standard input, until its end or `exit`.
 pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
     let path = Path::new("-");
@@ -30,8 +62,10 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
     let mut line = Vec::new();
     let mut grammar = Grammar::new();
     let (mut failed, mut number) = (0u64, 0u64);
+    let mut rest = Rest { line: 1, keyspace: session.keyspace.clone() };
     while let Some(is_cut) = lines.next(&mut line).map_err(|error| refuse(path, &error))? {
         number += 1;
+        rest.follow(&session, number);
         let command = match std::str::from_utf8(&line) {
             _ if is_cut => Err(format!("the line has more than {LINE_BYTES_MAX} bytes")),
             Err(_) => Err(format!(
@@ -60,35 +94,36 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
                         next => break matches!(next, Ok(Some(Command::Exit))) && failed == 0,
                     }
                 };
-                return Err(match is_last && !session.is_in_transaction() {
-                    true => Failure::OutputClosed,
-                    false => {
-                        Failure::new(format!("the output was closed: run the lines after {number}"))
-                    }
-                });
+                if is_last && !session.is_in_transaction() {
+                    return Err(Failure::OutputClosed);
+                }
+                rest.follow(&session, number + 1);
+                let advice = rest.advice(&context.target.keyspace);
+                let lost = rest.rolled_back(&session);
+                return Err(Failure::new(format!("the output was closed{lost}: {advice}")));
             }
             Err(failure) => {
                 failed += 1;
                 session.failed(premise_of(&String::from_utf8_lossy(&line)));
+                let stopped = || format!("stopped at line {number}{}", rest.rolled_back(&session));
                 match error(&mut context.output, &failure).and_then(|()| context.output.flush()) {
-                    Err(Failure::OutputClosed) => {
-                        return Err(failure.at(format!("stopped at line {number}")));
-                    }
+                    Err(Failure::OutputClosed) => return Err(failure.at(stopped())),
                     told => told?,
                 }
                 // All further lines would wait for the server in vain.
                 if failure.is_code(Code::NotConnected) {
-                    return Err(failure.at(format!("stopped at line {number}")));
+                    return Err(failure.at(stopped()));
                 }
             }
         }
     }
-    context.output.flush()?;
+    // Returned last: a closed output counts as a success.
+    let flushed = context.output.flush();
     if session.is_in_transaction() {
         return Err(Failure::new("the input ended inside a transaction: it was rolled back"));
     }
     // Each error was reported in the answer to its line.
-    if failed > 0 { Err(Failure::Silent) } else { Ok(()) }
+    if failed > 0 { Err(Failure::Silent) } else { flushed }
 }
 
 fn error(output: &mut Output, failure: &Failure) -> Result {

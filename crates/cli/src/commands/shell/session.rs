@@ -90,6 +90,11 @@ impl Session {
         self.open.is_some()
     }
 
+    /// Returns true from a `begin` to the end of its transaction, even if that `begin` has failed.
+    pub(super) fn is_after_begin(&self) -> bool {
+        self.open.is_some() || self.is_missing
+    }
+
     /// Returns the part of the prompt that shows the state.
     pub(super) fn state(&self) -> String {
         match (&self.open, self.at) {
