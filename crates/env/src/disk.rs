@@ -218,6 +218,11 @@ pub trait File: Send + Sync {
         Ok(None)
     }
 
+    /// Returns true if the file is known to belong to another user than this process.
+    fn is_foreign(&self) -> bool {
+        false
+    }
+
     /// Reads the whole file.
     ///
     /// # Errors

@@ -24,7 +24,7 @@
 //! # Not here
 //! Images of whole disks and virtual machines keep both numbers, and so do copies by hard links:
 //! they are not detected. Nor is a copy of an open directory that is put back in place before the
-//! next opening.
+//! next opening, or one whose file an opening could not replace.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -71,8 +71,18 @@ impl History {
                 let own = file.identity().map_err(Error::io(&path, "look at"))?;
                 let bytes = file.read_all().map_err(Error::io(&path, "read"))?;
                 match decode(&bytes) {
-                    Some((history, _)) if own.is_none() => return Ok(history),
-                    Some((history, identity)) => (history, own != Some(identity)),
+                    Some((history, identity)) if own.is_none_or(|own| own == identity) => {
+                        // Its owner may be unable to read a file that root has written.
+                        if own.is_some()
+                            && !file.is_foreign()
+                            && history.write(disk, directory).is_err()
+                        {
+                            // Either file is right, and a failing disk may still be read.
+                            let _ = disk.remove(&path.with_extension("tmp"));
+                        }
+                        return Ok(history);
+                    }
+                    Some((history, _)) => (history, true),
                     // The content is unusable; beginning a branch is always safe.
                     None => (History::default(), true),
                 }
@@ -265,6 +275,16 @@ mod tests {
         assert_eq!(take_up(&disk, 20, 30), History::default());
         disk.write_file(&path, &copy).unwrap();
         assert_eq!(take_up(&disk, 20, 50).resumed().raw(), 50);
+    }
+
+    #[test]
+    fn a_file_that_is_right_need_not_be_replaced() {
+        let disk = SimDisk::new();
+        take_up(&disk, 0, 10);
+        let opened = Directory::open_existing(Arc::new(disk.clone()), Path::new("db"), "").unwrap();
+        disk.stop_at(disk.operations());
+        let (last, now) = (Timestamp::from_raw(20), Timestamp::from_raw(30));
+        assert_eq!(History::take_up(&opened, last, now).unwrap(), History::default());
     }
 
     #[test]

@@ -35,8 +35,8 @@
 //! 3. the manifest is switched to them. From here on no older file is needed.
 //! 4. A new, empty segment is prepared at the log's new start, and the old ones are removed.
 //!
-//! A crash before 3 leaves the damage as it was; after 3, repairing again loses nothing more. Before
-//! the end of 4 the log lacks its start, so that is needed, and it reports the log as lost.
+//! A crash before 3 leaves the damage as it was. After 3 the log lacks its start until 4 has ended:
+//! repairing again reports it as lost, and loses nothing more.
 //!
 //! # Not here
 //! Restoring lost data: that needs a backup. Tables without their end (footer, properties, top

@@ -157,6 +157,10 @@ impl File for RealFile {
         let born_ns = born.map_or(0, |born| born.as_nanos() as u64);
         Ok(Some(FileIdentity { inode: found.ino(), born_ns }))
     }
+
+    fn is_foreign(&self) -> bool {
+        self.buffered.metadata().is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
+    }
 }
 
 /// A descriptor whose writes bypass the page cache and return when they are durable.

@@ -108,7 +108,8 @@ impl Tables {
         if is_bulk {
             plan.doubts.push(
                 "when rows of a bulk load were committed, which only the manifest said: they count \
-                 as written right after what the tables before them hold"
+                 as written right after what the tables before them hold, so they may be missing \
+                 if their keys had been deleted before the load"
                     .to_string(),
             );
         }

@@ -126,7 +126,7 @@ pub(super) fn cut_at_damage(
         used.retain(|segment| segment.number < number);
         damage
     });
-    // With later segments, that is a gap. Beside a writer, the start may be in one that is left out.
+    // With later segments, that is a gap. Beside a writer, the start may be in one left out.
     if let Some(newest) = first.filter(|first| first + 1 == used.len() && last.is_none())
         && used[newest].ends_below(start)?
     {
