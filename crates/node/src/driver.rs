@@ -121,6 +121,8 @@ pub(crate) struct Driver {
 /// A node that is being made a learner.
 struct Joining {
     node: NodeId,
+    /// The term in which it was proposed.
+    term: raft::Term,
     answer: Answer<Frame>,
 }
 

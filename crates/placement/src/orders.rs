@@ -98,7 +98,9 @@ impl Placement {
     pub fn fewest_copies(&self, first: &[NodeId], counts: impl Fn(NodeId) -> bool) -> usize {
         let layout = self.layout();
         let is_there = |node: &&NodeId| {
-            layout.nodes.get(node).is_some_and(|it| it.is_up && !it.is_damaged) && counts(**node)
+            layout.nodes.get(node).is_some_and(|it| it.is_up && !it.is_damaged)
+                && self.complaint_of(**node).is_none_or(|it| !it.is_unfit)
+                && counts(**node)
         };
         let kept = |shard: &Placed| {
             shard.voters.iter().filter(is_there).filter(|it| !shard.missing.contains(it)).count()

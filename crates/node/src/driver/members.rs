@@ -119,7 +119,7 @@ impl Driver {
         self.shared.claim(node, place);
         // On its way before the entry with the new member, which is still in `out`.
         self.tell_addresses();
-        self.joining.push(Joining { node, answer });
+        self.joining.push(Joining { node, term: self.replica().term(), answer });
     }
 
     /// Returns the least number of sound copies that a shard has beside those of a node that joins
@@ -135,7 +135,9 @@ impl Driver {
                 && Some(node) != was
                 && addresses.of(node).is_none_or(|it| it.address != place.address)
         };
+        let enough = raft.caught_up_at(LAG_MAX, now);
         let whole = raft.others().filter(|it| !it.gets_snapshot && it.matched.0 > 0);
+        let whole = whole.filter(|it| it.matched >= enough);
         let first = whole.map(|it| it.id).chain([self.node.id()]).map(|id| NodeId(id.0));
         self.shared.placement().fewest_copies(&Vec::from_iter(first), is_other)
     }
@@ -175,11 +177,13 @@ impl Driver {
     /// Answers the joining nodes that are committed as learners now.
     pub(super) fn admit(&mut self, addresses: &Addresses) {
         let config = self.replica().config().clone();
-        let is_leader = self.replica().role() == Role::Leader;
-        let is_over =
-            |joining: &mut Joining| !is_leader || config.contains(ReplicaId(joining.node.0));
-        for Joining { node, answer } in self.joining.extract_if(.., is_over) {
-            let frame = match config.contains(ReplicaId(node.0)) {
+        let led = (self.replica().role() == Role::Leader).then_some(self.replica().term());
+        let is_over = |joining: &mut Joining| {
+            led != Some(joining.term) || config.contains(ReplicaId(joining.node.0))
+        };
+        for Joining { node, term, answer } in self.joining.extract_if(.., is_over) {
+            // A later leader may have given that number to another node.
+            let frame = match led == Some(term) {
                 true => Frame::Joined {
                     node,
                     database: self.shared.database,

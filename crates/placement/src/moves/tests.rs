@@ -160,6 +160,16 @@ fn a_shard_is_named_that_would_keep_only_damaged_copies() {
 }
 
 /// A damaged node erases its files only if there are two such copies without it.
+/// A damaged node erased its files, although only one other node could read some rows.
+#[test]
+fn a_node_that_cannot_read_has_no_whole_copy() {
+    let (mut placement, all) = (five_nodes(|_| {}), [1, 2, 3].map(NodeId));
+    assert_eq!(placement.fewest_copies(&all, |_| true), 3);
+    let complaint = crate::Complaint { what: "a read has failed".into(), is_unfit: true };
+    placement.set_complaint(Some(complaint));
+    assert_eq!(placement.fewest_copies(&all, |_| true), 2);
+}
+
 #[test]
 fn only_a_whole_copy_on_a_sound_node_that_answers_keeps_a_shard() {
     // Node 3 has the only copy that may count.
