@@ -196,8 +196,10 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
     }
 }
 
+/// A request of a web page does not count as gRPC, whatever it says: the gateway refuses it.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    let content = headers.get(header::CONTENT_TYPE);
+    let content =
+        headers.get(header::CONTENT_TYPE).filter(|_| !headers.contains_key(header::ORIGIN));
     content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
 }
 
@@ -228,5 +230,20 @@ pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
             response
         }
         _ => tonic::Status::unimplemented(format!("unknown service {service}")).into_http(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With that type of content, a page got past the refusal of the gateway.
+    #[test]
+    fn a_web_page_makes_no_call_of_grpc() {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONTENT_TYPE, "application/grpc".parse().unwrap());
+        assert!(is_grpc(&headers));
+        headers.insert(header::ORIGIN, "http://page.example".parse().unwrap());
+        assert!(!is_grpc(&headers));
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! Keys keep their revisions and versions, so programs that remember them go on. The head is
 //! written last, and each import leaves what the source has, whatever an interrupted one has left.
-//! From its first row until then, clients cannot change keys.
+//! From just before its first row until then, clients cannot change keys.
 //!
 //! Each import takes the next number, and each of its writes checks that this is the last one. So
 //! one that was paused cannot write over a later one, nor over what clients have written since.

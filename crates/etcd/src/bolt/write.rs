@@ -156,7 +156,8 @@ impl Tree {
             leaves.iter().map(|leaf| (leaf.items.start, leaf.page)).collect();
         let mut branches = Vec::new();
         while level.len() > 1 {
-            let (mut above, mut children, mut bytes) = (Vec::new(), Vec::new(), PAGE_HEAD_BYTES);
+            let mut above: Vec<Vec<_>> = Vec::new();
+            let (mut children, mut bytes) = (Vec::new(), PAGE_HEAD_BYTES);
             for child in level {
                 let more = BRANCH_ELEMENT_BYTES + items[child.0].key.len();
                 if bytes + more > PAGE_BYTES {
@@ -165,6 +166,10 @@ impl Tree {
                 }
                 bytes += more;
                 children.push(child);
+            }
+            // The library of etcd panics when it shrinks the only child of a branch.
+            if let Some(before) = above.last_mut().filter(|_| children.len() == 1) {
+                children.splice(..0, before.pop());
             }
             above.push(children);
             level = Vec::with_capacity(above.len());
@@ -223,4 +228,22 @@ fn page(id: u64, kind: u16, count: usize, pages: u64, content: &[u8]) -> Vec<u8>
     page.extend_from_slice(content);
     page.resize(pages as usize * PAGE_BYTES, 0);
     page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// etcd panicked at its first compaction of the last key: "parent must have at least 2
+    /// children". A branch holds 123 keys of revisions.
+    #[test]
+    fn no_branch_has_a_single_child() {
+        for leaves in [2, 123, 124, 125, 123 * 123 + 1] {
+            let items = Vec::from_iter((0..leaves).map(|_| Item::new(&[0; 17], 3000)));
+            let tree = Tree::new(0, &items, FIRST_PAGE);
+            assert!(tree.branches.iter().all(|it| it.children.len() > 1), "{leaves}");
+            let children = tree.branches.iter().flat_map(|it| &it.children).map(|it| it.1);
+            assert!(children.eq(FIRST_PAGE..tree.root), "each page is a child once, in order");
+        }
+    }
 }
