@@ -141,7 +141,7 @@ impl Place {
         match ObjectStoreScheme::parse(&url) {
             Ok((AmazonS3 | GoogleCloudStorage | MicrosoftAzure, _)) => Ok(url),
             Ok((Http, _)) => invalid(format!(
-                "{target:?}: for a store at an address of its own, write s3://BUCKET/FOLDER and set \
+                "{target:?}: for a store at its own address, write s3://BUCKET/FOLDER and set \
                  AWS_ENDPOINT to that address"
             )),
             _ => invalid(format!(

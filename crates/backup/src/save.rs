@@ -520,8 +520,11 @@ impl<'s> Writer<'s> {
     /// Adds the oldest file to the set once it is written.
     fn add_written(&mut self, next: Option<std::result::Result<Written, JoinError>>) -> Result<()> {
         let Some(written) = next else { return Ok(()) };
-        let (part, reached) = written.map_err(|error| Error::Invalid(error.to_string()))?;
-        self.set.parts.push(part?);
+        let written = written.map_err(|error| Error::Invalid(error.to_string()));
+        let written = written.and_then(|(part, reached)| Ok((part?, reached)));
+        // Later files must not be noted: the next attempt would go on behind the gap.
+        let (part, reached) = written.inspect_err(|_| self.writing = Default::default())?;
+        self.set.parts.push(part);
         self.reached = Some(reached);
         Ok(())
     }
