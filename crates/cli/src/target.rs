@@ -41,8 +41,6 @@ impl fmt::Display for Name {
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) db: Name,
-    /// True if a flag or a variable has named it, even as the default.
-    pub(crate) is_db_given: bool,
     pub(crate) keyspace: String,
     /// True if `--keyspace` was given, even as the default.
     pub(crate) is_keyspace_given: bool,
@@ -73,13 +71,13 @@ impl Target {
     /// Changes the target, if another one was given.
     pub(crate) fn choose(&mut self, db: Option<String>) {
         if let Some(db) = db {
-            (self.db, self.is_db_given) = (Name(db.into()), true);
+            self.db = Name(db.into());
         }
     }
 
     /// Changes the target to a server, if the user named none.
     pub(crate) fn serves_by_default(&mut self, url: &str) {
-        if !self.is_db_given {
+        if self.db.0 == DEFAULT_DB {
             self.db = Name(url.into());
         }
     }

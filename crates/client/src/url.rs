@@ -67,10 +67,12 @@ pub fn parse(url: &str) -> Result<Place> {
     }
     if looks_like_server(url) && !Path::new(url).exists() {
         return invalid(format!(
-            "{url:?} could be a server or a directory: write {SCHEME}{url} or ./{url}"
+            "{shown:?} could be a server or a directory: write {SCHEME}{shown} or ./{shown}"
         ));
     }
     if let Some(rest) = url.strip_prefix("holm:/").filter(|_| !Path::new(url).exists()) {
+        let rest = base::text::without_login(rest);
+        let url = format!("holm:/{rest}");
         return invalid(format!("{url:?} lacks a slash: write {SCHEME}{rest} or ./{url}"));
     }
     directory(url)

@@ -276,7 +276,10 @@ impl Config {
                 && value.text.is_empty()
                 && ["join", "backup", "backup-key"].contains(&value.setting.name);
             let read = match (&value.setting.set, value.text.to_str()) {
-                _ if is_lost => Err("it is empty: give it a value, or leave it out".to_string()),
+                _ if is_lost => Err(match value.setting.name {
+                    "backup" => "it is empty: name a place, or write off".to_string(),
+                    _ => "it is empty: give it a value, or set it nowhere".to_string(),
+                }),
                 (Set::Path(set), _) => set(&mut config, &value.text),
                 (Set::Text(set), Some(text)) => set(&mut config, text, address),
                 (Set::Text(_), None) => Err("this is not UTF-8".to_string()),

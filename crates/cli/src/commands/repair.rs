@@ -34,6 +34,10 @@ pub(crate) struct Args {
     yes: bool,
 }
 
+/// Without users, everyone is let in.
+const USERS_MAY_BE_LOST: &str =
+    "users and their rights may be among the losses: check them with `holm user`";
+
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let directory = context.target.directory()?;
     if !directory.exists() {
@@ -49,12 +53,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     // Also if nothing is damaged any more, because an earlier run may have failed here.
     let named = if args.yes { mend_catalogue(context, &plan, &directory) } else { Ok(()) };
     let told = show(&mut context.output, &plan, args.yes, &directory);
-    named.map_err(|failure| failure.at("to end the repair, run this again"))?;
     // The verdict counts also if the reader has left.
     let told = told.and_then(|()| context.output.flush());
     if args.yes && may_lose(&plan) {
-        say("users and their rights may be among the losses: check them with `holm user`");
+        say(USERS_MAY_BE_LOST);
     }
+    named.map_err(|failure| failure.at("to end the repair, run this again"))?;
     match plan.is_needed() && !args.yes {
         true => Err(Failure::with_code(
             Code::Damaged,
@@ -128,6 +132,9 @@ fn note_losses(db: &Db, plan: &RepairPlan, directory: &Path) -> Result {
         if !may_lose(plan) {
             say("an earlier repair had lost rows: imports and the API of etcd know of that now");
         }
+    }
+    if !marks.is_empty() && !may_lose(plan) {
+        say(&format!("an earlier repair did not end, and {USERS_MAY_BE_LOST}"));
     }
     marks.iter().try_for_each(|it| std::fs::remove_file(it).map_err(Failure::io(it, "remove")))
 }

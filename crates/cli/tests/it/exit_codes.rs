@@ -79,6 +79,8 @@ fn secrets_in_the_wrong_place_are_not_repeated() {
     for arguments in [
         &["--db", &url, "get", "a"][..],
         &["--db", &format!("http://{address}"), "get", "a"],
+        &["--db", &format!("holm:/{address}"), "get", "a"],
+        &["--db", &format!("{address}:4656"), "get", "a"],
         &["config", "print", "--effective", "--join", &address],
         &["config", "print", "--effective", "--config", "holm.toml"],
         &["config", "print", "--effective", "--backup", "b", "--backup-key", &key],
