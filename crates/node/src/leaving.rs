@@ -78,6 +78,10 @@ impl Node {
         }
         let checked = |status: &Status| {
             let members = without(status, node)?;
+            // Again: the first check is left out while there is another reason to refuse.
+            if !gives_shards_up {
+                self.check_sound_copies_stay(status, node).map_err(|error| error.to_string())?;
+            }
             needs(status).map_or(Ok(members), |why| {
                 if needs_if(status, true).is_none() {
                     return Err(format!(
@@ -114,8 +118,9 @@ impl Node {
         shard.map_or(Ok(()), |shard| {
             Err(Error::Refused(format!(
                 "node {node} cannot leave now: all other nodes with shard {shard} have damaged \
-                 files. Start it if it is away, and do what `holm cluster` says. If it is lost \
-                 for good, `holm cluster remove {node} --lose-shards` gives the damaged rows up"
+                 files, or cannot read them. Start it if it is away, and do what `holm cluster` \
+                 says. If it is lost for good, `holm cluster remove {node} --lose-shards` gives \
+                 the damaged rows up"
             )))
         })
     }
@@ -242,12 +247,16 @@ impl Node {
         let until = self.shared.clock.passed_ms() + at_most.as_millis() as u64;
         loop {
             let status = self.status();
-            if !status.members.iter().any(|member| member.node == node) {
-                let known: Vec<_> = status.members.iter().map(|it| it.node.to_string()).collect();
-                return refused(format!("there is no node {node}: there are {}", known.join(", ")));
-            }
             if status.leader != Some(status.node) {
                 return Err(Error::not_leading());
+            }
+            if !status.members.iter().any(|member| member.node == node) {
+                if status.leaving.contains(&node) {
+                    // A client would take the other answer for the end of its first attempt.
+                    return Err(Error::Unsettled(format!("the removal of node {node} has begun")));
+                }
+                let known: Vec<_> = status.members.iter().map(|it| it.node.to_string()).collect();
+                return refused(format!("there is no node {node}: there are {}", known.join(", ")));
             }
             // The last leader may have begun it.
             if is_done() {
@@ -324,6 +333,13 @@ pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Memb
     };
     let voters = ids(true);
     let (there, away): (Vec<NodeId>, Vec<_>) = voters.iter().partition(|it| answers(status, **it));
+    // Such a node answers, and the cluster would have to wait for it.
+    let is_held_up = |it: &&MemberStatus| it.is_full || it.is_stalled() || it.gets_snapshot;
+    let held_up = status.members.iter().filter(is_held_up).map(|it| it.node);
+    let (own, held_up): (Vec<_>, Vec<_>) = held_up.partition(|it| *it == node);
+    let held_up = Vec::from_iter(held_up.into_iter().filter(|it| there.contains(it)));
+    let helps = own.is_empty()
+        && status.members.iter().any(|it| it.node == node && it.is_voter && it.answers());
     match away.first() {
         _ if voters.is_empty() => Err(format!(
             "node {node} is the only one that has all the data: start others with `holm start \
@@ -336,6 +352,11 @@ pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Memb
         _ if 2 * status.broken_links.votes(&there) <= voters.len() => Err(format!(
             "the cluster could stop without node {node}, because a link between other nodes is \
              broken: mend that first; `holm cluster` names it"
+        )),
+        _ if helps && 2 * (there.len() - held_up.len()) <= voters.len() => Err(format!(
+            "the cluster would stop without node {node}, because node {} takes no commits now: \
+             ask again once `holm cluster` finds nothing to do",
+            held_up[0]
         )),
         _ => Ok((voters, ids(false))),
     }

@@ -421,6 +421,28 @@ fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
         // It took no connection of that node any more, even if the others made that their leader.
         until(&nodes[0], |status| status.leaving == [learner]);
         assert!(nodes[0].address_of(learner).is_some());
+        // A client takes that answer for a removal that is done.
+        let again = nodes[0].remove_now(learner, false, Duration::from_millis(10)).unwrap_err();
+        assert!(!again.to_string().contains("there is no node"), "{again}");
+    });
+}
+
+/// The change began, and then nothing was committed until that node had space.
+#[test]
+fn a_voter_stays_while_another_one_answers_and_takes_no_commits() {
+    led_by_the_first(|_, nodes| {
+        let may_leave = |full: usize, leaving: usize| {
+            let mut status = nodes[0].status();
+            for member in &mut status.members {
+                (member.has_answered, member.silent_ms, member.failure) = (true, 0, None);
+                (member.slow_disk_ms, member.gets_snapshot) = (None, false);
+                member.is_full = member.node == nodes[full].id();
+            }
+            status.broken_links = placement::BrokenLinks::default();
+            crate::leaving::without(&status, nodes[leaving].id())
+        };
+        assert!(may_leave(2, 1).unwrap_err().contains("takes no commits"));
+        may_leave(2, 2).unwrap();
     });
 }
 

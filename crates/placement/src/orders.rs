@@ -86,11 +86,8 @@ impl Placement {
     pub(crate) fn needs_suspect(&self, suspect: NodeId) -> bool {
         let nodes = &self.layout().nodes;
         let is_up = |node| nodes.get(&node).is_some_and(|it| it.is_up);
-        let has_failed = |node: &NodeId| {
-            self.is_damaged(*node) || self.complaint_of(*node).is_some_and(|it| it.is_unfit)
-        };
         self.needs(suspect, is_up, |node| !is_up(node)).is_some()
-            || nodes.keys().filter(|node| **node != suspect).any(has_failed)
+            || nodes.keys().filter(|node| **node != suspect).any(|node| self.has_failed(*node))
     }
 
     /// Returns the least number of whole copies that a shard is known to have on sound nodes that
@@ -98,8 +95,8 @@ impl Placement {
     pub fn fewest_copies(&self, first: &[NodeId], counts: impl Fn(NodeId) -> bool) -> usize {
         let layout = self.layout();
         let is_there = |node: &&NodeId| {
-            layout.nodes.get(node).is_some_and(|it| it.is_up && !it.is_damaged)
-                && self.complaint_of(**node).is_none_or(|it| !it.is_unfit)
+            layout.nodes.get(node).is_some_and(|it| it.is_up)
+                && !self.has_failed(**node)
                 && counts(**node)
         };
         let kept = |shard: &Placed| {
@@ -114,14 +111,19 @@ impl Placement {
         self.layout().nodes.get(&node).is_some_and(|it| it.is_damaged)
     }
 
-    /// Returns a shard whose other copies would all be on damaged nodes without this one. `first`
-    /// are the nodes that have the first shard.
+    /// Returns true if a node is damaged, or says that it cannot read.
+    fn has_failed(&self, node: NodeId) -> bool {
+        self.is_damaged(node) || self.complaint_of(node).is_some_and(|it| it.is_unfit)
+    }
+
+    /// Returns a shard whose other copies would all be on nodes that are damaged, or cannot read,
+    /// without this one. `first` are the nodes that have the first shard.
     pub fn left_damaged(&self, node: NodeId, first: &[NodeId]) -> Option<u64> {
         let is_spoiled = |voters: &[NodeId], missing: &[NodeId]| {
             let left = voters.iter().filter(|it| **it != node && !missing.contains(it));
             voters.contains(&node)
                 && left.clone().next().is_some()
-                && left.clone().all(|it| self.is_damaged(*it))
+                && left.clone().all(|it| self.has_failed(*it))
         };
         let other = self.layout().shards.iter().find(|(_, it)| is_spoiled(&it.voters, &it.missing));
         is_spoiled(first, &[]).then_some(cluster::FIRST_GROUP).or(other.map(|(group, _)| *group))

@@ -119,7 +119,11 @@ impl Admin {
         let doubt = Doubt::shown_by("holm cluster");
         match self.order(&doubt, || async { self.node().await.remove(request).await }).await {
             // One leader has begun the removal, and the next one knows no such node.
-            Err(Error::Invalid(_)) if was_member && !is_member().await? => Ok(()),
+            Err(Error::Invalid(what))
+                if was_member && what.contains("there is no node") && !is_member().await? =>
+            {
+                Ok(())
+            }
             removed => removed.map(drop),
         }
     }

@@ -91,8 +91,9 @@ impl Driver {
         if database.is_some() && self.copies_beside(&place, was, now) < COPIES_TO_ERASE {
             let what = "some shard does not have two sound copies on nodes that answer, so the \
                         damaged files may be all that is left of some rows: start the other \
-                        nodes; or move this directory away, keep it until `holm cluster` finds \
-                        nothing to do, and start this node with --join";
+                        nodes, and a new one if `holm cluster` names one that cannot read; or \
+                        move this directory away, keep it until `holm cluster` finds nothing to \
+                        do, and start this node with --join";
             return answer(later(what, None));
         }
         let config = self.replica().raft().current_config().1.clone();
@@ -216,6 +217,15 @@ impl Driver {
             let mut others = self.replica().raft().others();
             node == self.shared.node || others.any(|it| it.id.0 == node.0 && answers(it.heard_at))
         };
+        // The nodes that have the first shard, if one that is gone has it, too.
+        let with_first = |gone: ReplicaId| {
+            let has_it = self
+                .replica()
+                .raft()
+                .others()
+                .filter(|it| it.id == gone || !it.gets_snapshot && it.matched >= has_enough);
+            Vec::from_iter(has_it.map(|it| NodeId(it.id.0)).chain([self.shared.node]))
+        };
         let others = self.replica().raft().others().map(|other| {
             let (node, placement) = (NodeId(other.id.0), self.shared.placement());
             // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
@@ -232,7 +242,9 @@ impl Driver {
                     && answers(other.heard_at),
                 is_gone,
                 // Its machine may have been started without its volume, which still has the data.
-                is_needed: is_gone && placement.needs(node, is_there, |_| false).is_some(),
+                is_needed: is_gone
+                    && (placement.needs(node, is_there, |_| false).is_some()
+                        || placement.left_damaged(node, &with_first(other.id)).is_some()),
                 is_full: self.full.has_lasted(node, full_ticks, now),
             }
         });

@@ -159,7 +159,6 @@ fn a_shard_is_named_that_would_keep_only_damaged_copies() {
     assert_eq!([2, 3, 4].map(|it| left(&placement, it, &[3, 4, 5])), [None, Some(7), None]);
 }
 
-/// A damaged node erases its files only if there are two such copies without it.
 /// A damaged node erased its files, although only one other node could read some rows.
 #[test]
 fn a_node_that_cannot_read_has_no_whole_copy() {
@@ -168,8 +167,11 @@ fn a_node_that_cannot_read_has_no_whole_copy() {
     let complaint = crate::Complaint { what: "a read has failed".into(), is_unfit: true };
     placement.set_complaint(Some(complaint));
     assert_eq!(placement.fewest_copies(&all, |_| true), 2);
+    node(&mut placement.layout, 2).is_damaged = true;
+    assert!(placement.left_damaged(NodeId(3), &all).is_some(), "nor may the third be removed");
 }
 
+/// A damaged node erases its files only if there are two such copies without it.
 #[test]
 fn only_a_whole_copy_on_a_sound_node_that_answers_keeps_a_shard() {
     // Node 3 has the only copy that may count.
