@@ -25,13 +25,14 @@ impl Following {
         let node = self.known.node.clone();
         // If no node is ready to lead, the others elect one after this node has stopped.
         let _ = self.until(running, run_blocking(move || node.hand_over_to(None))).await??;
+        // Or it would get the leadership back, if its disk or its links are the best.
+        self.known.node.begin_to_stop();
         if running.is_split() { self.hand_over_shards(running).await } else { Ok(()) }
     }
 
     /// Transfers the shards, except for the first.
     async fn hand_over_shards(&mut self, running: &Running) -> Result<(), RunError> {
         let (node, mut views) = (self.known.node.clone(), self.views.clone());
-        node.begin_to_stop();
         let (mut asked, mut at_once) = (HashSet::new(), AT_ONCE);
         loop {
             let next: Vec<u64> =
