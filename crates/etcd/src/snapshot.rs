@@ -3,6 +3,7 @@
 //! A file has the rows of one moment, without earlier ones: as if everything before had been
 //! compacted. Users and roles are not in it, because their passwords are hashed differently.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -19,6 +20,7 @@ use crate::read::{record_of, user_key};
 use crate::refusal::failed;
 use crate::services::Api;
 use crate::span::Span;
+use crate::turn::LOST_LEASE;
 
 /// Bytes of a message, at least, apart from the last ones.
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -80,13 +82,21 @@ async fn send_all(api: &Api, out: &Sender) -> Result<bool> {
             "this snapshot lacks keys, because an import has not ended: save another after it"
         );
     }
-    let revision = head.revision;
+    let mut revision = head.revision;
+    let leases = store.leases(&now).await?.into_iter();
+    let mut leases = BTreeMap::from_iter(leases.map(|(id, lease)| (id, lease.ttl)));
     // As for a range of all keys: other programs may have written beside them.
     let all = Span::new(&[0], &[0]).rows();
     let (mut found, mut rows) = (Vec::new(), now.scan(&store.rows, all));
     while let Some(row) = rows.try_next().await? {
         let (key, record) = (user_key(row.key())?, record_of(row.key(), row.value())?);
         let (modified, order) = (record.modified, record.order);
+        // The rows of an import come before its revision and its leases. etcd would never delete a
+        // key whose lease it lacks, and panics if that is put with `ignore_lease`.
+        revision = revision.max(modified);
+        if record.lease != 0 {
+            leases.entry(record.lease).or_insert(LOST_LEASE);
+        }
         let value_bytes = record.into_key_value(key.clone()).encoded_len();
         found.push(Found { modified, order, key, value_bytes });
     }
@@ -96,11 +106,10 @@ async fn send_all(api: &Api, out: &Sender) -> Result<bool> {
         last = if last.0 == row.modified { (last.0, last.1 + 1) } else { (row.modified, 0) };
         items.push(Item::new(&revision_key(last.0, last.1), row.value_bytes));
     }
-    let mut leases: Vec<(Vec<u8>, Vec<u8>)> = (store.leases(&now).await?.into_iter())
-        .map(|(id, lease)| {
-            (id.to_be_bytes().to_vec(), StoredLease { id, ttl: lease.ttl }.encode_to_vec())
-        })
-        .collect();
+    let stored = |(id, ttl): (i64, i64)| {
+        (id.to_be_bytes().to_vec(), StoredLease { id, ttl }.encode_to_vec())
+    };
+    let mut leases = Vec::from_iter(leases.into_iter().map(stored));
     // The file has them in the order of their bytes, in which negative ids come last.
     leases.sort();
     let compacted = revision_key(revision, 0);

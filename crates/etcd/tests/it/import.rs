@@ -499,6 +499,26 @@ async fn a_snapshot_has_everything() {
     assert!(refused.contains("checksum"), "{refused}");
 }
 
+/// Its keys had leases that the file lacked, and revisions above that of the file.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_an_interrupted_import_has_the_leases_of_its_keys() {
+    let server = Server::start().await;
+    fill(&server).await;
+    let saved = async |server: &Server| {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(&server.snapshot().await).unwrap();
+        (Source::File(file.path().to_path_buf()), file)
+    };
+    let ((source, _file), target) = (saved(&server).await, Target::new().await);
+    let mut stop = |_| panic!("interrupted");
+    assert!(AssertUnwindSafe(import(&target.db, &source, &mut stop)).catch_unwind().await.is_err());
+    let (part, file) = saved(&target.serve().await).await;
+    // The id 7 and 3,600 seconds, as etcd stores a lease.
+    let lease = b"\0\0\0\0\0\0\0\x07\x08\x07\x10\x90\x1c";
+    assert!(std::fs::read(file.path()).unwrap().windows(lease.len()).any(|it| it == lease));
+    assert_eq!(Target::new().await.import(&part).await.unwrap().keys, 25);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_outlasts_its_token() {
     let (server, target) = (Server::start().await, Target::new().await);
