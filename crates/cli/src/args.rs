@@ -124,6 +124,7 @@ impl Global {
         Ok(Target {
             certs,
             user: self.user.clone(),
+            is_db_given: db.is_some(),
             db: Name(db.unwrap_or_else(|| DEFAULT_DB.into())),
             keyspace: self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE).to_string(),
             is_keyspace_given: self.keyspace.is_some(),

@@ -41,6 +41,8 @@ impl fmt::Display for Name {
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) db: Name,
+    /// True if a flag or a variable has named it, even as the default.
+    pub(crate) is_db_given: bool,
     pub(crate) keyspace: String,
     /// True if `--keyspace` was given, even as the default.
     pub(crate) is_keyspace_given: bool,
@@ -75,7 +77,7 @@ impl Target {
         }
     }
 
-    /// Changes the target to a server, if the user named none.
+    /// Changes the target to a server, if it is the default directory.
     pub(crate) fn serves_by_default(&mut self, url: &str) {
         if self.db.0 == DEFAULT_DB {
             self.db = Name(url.into());

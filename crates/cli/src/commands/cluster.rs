@@ -116,7 +116,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if let Some(Change::Recover(recover::Step::Show { file })) = &args.change {
         return recover::show(context, file);
     }
-    context.target.serves_by_default(super::status::HERE);
+    // The server at that address may have another directory than one that was named.
+    if !context.target.is_db_given {
+        context.target.serves_by_default(super::status::HERE);
+    }
     let runtime = store::runtime()?;
     let (url, options) = (context.target.url()?, context.target.client_options()?);
     runtime.block_on(async {

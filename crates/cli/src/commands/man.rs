@@ -23,7 +23,8 @@ pub(crate) struct Args {
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let Some(directory) = args.directory else {
         let mut page = Vec::new();
-        let rendered = clap_mangen::Man::new(Cli::command()).render(&mut page);
+        let command = Cli::command().disable_help_subcommand(true);
+        let rendered = clap_mangen::Man::new(command).render(&mut page);
         rendered.map_err(|error| Failure::of_io("the manual page", "write", &error))?;
         return context.output.bytes(&page);
     };
