@@ -355,7 +355,7 @@ pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Memb
         )),
         _ if helps && 2 * (there.len() - held_up.len()) <= voters.len() => Err(format!(
             "the cluster would stop without node {node}, because node {} takes no commits now: \
-             ask again once `holm cluster` finds nothing to do",
+             mend that one as `holm cluster` says, or remove it first",
             held_up[0]
         )),
         _ => Ok((voters, ids(false))),

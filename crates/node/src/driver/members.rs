@@ -91,9 +91,9 @@ impl Driver {
         if database.is_some() && self.copies_beside(&place, was, now) < COPIES_TO_ERASE {
             let what = "some shard does not have two sound copies on nodes that answer, so the \
                         damaged files may be all that is left of some rows: start the other \
-                        nodes, and a new one if `holm cluster` names one that cannot read; or \
-                        move this directory away, keep it until `holm cluster` finds nothing to \
-                        do, and start this node with --join";
+                        nodes; or move this directory away, keep it until `holm cluster` finds \
+                        nothing to do, and start this node with --join. If all others run, add a \
+                        node, and take this one out with `holm cluster remove`";
             return answer(later(what, None));
         }
         let config = self.replica().raft().current_config().1.clone();

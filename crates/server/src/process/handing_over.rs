@@ -23,10 +23,10 @@ impl Following {
     /// Transfers all that this node leads to others.
     pub(super) async fn hand_over(&mut self, running: &Running) -> Result<(), RunError> {
         let node = self.known.node.clone();
+        // Or it would get the leadership back, if its disk or its links are the best.
+        node.begin_to_stop();
         // If no node is ready to lead, the others elect one after this node has stopped.
         let _ = self.until(running, run_blocking(move || node.hand_over_to(None))).await??;
-        // Or it would get the leadership back, if its disk or its links are the best.
-        self.known.node.begin_to_stop();
         if running.is_split() { self.hand_over_shards(running).await } else { Ok(()) }
     }
 
