@@ -264,3 +264,17 @@ async fn calls_that_are_given_up_do_not_end_those_beside_them() {
         }
     }
 }
+
+/// The commit began at the time of its name, found no row, and gave no lifetime.
+#[tokio::test]
+async fn a_lifetime_is_given_to_a_row_that_is_newer_than_the_name_of_its_commit() {
+    let world = World::with(|_| {}).await;
+    let (mut client, id) = (world.client.clone(), world.id());
+    client.commit(world.put("a", "1")).await.unwrap();
+    let (keyspace, key) = ("/lifetimes".to_string(), bytes::Bytes::from("k/a"));
+    let hour = Write { key: key.clone(), value: Some("3600000".into()) };
+    let writes = vec![WriteSet { keyspace: keyspace.clone(), writes: vec![hour] }];
+    client.commit(CommitRequest { id, writes, ..Default::default() }).await.unwrap();
+    let left = client.get(GetRequest { keyspace, key, ..Default::default() }).await.unwrap();
+    assert!(left.into_inner().value.is_some());
+}
