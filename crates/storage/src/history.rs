@@ -78,7 +78,7 @@ impl History {
                             && history.write(disk, directory).is_err()
                         {
                             // Either file is right, and a failing disk may still be read.
-                            let _ = disk.remove(&path.with_extension("tmp"));
+                            remove_half(disk, &path)?;
                         }
                         return Ok(history);
                     }
@@ -95,15 +95,7 @@ impl History {
             history.branches.drain(..surplus);
         }
         match history.write(disk, directory) {
-            Err(Error::DiskFull { .. }) => {
-                let half = path.with_extension("tmp");
-                match disk.remove(&half) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        Err(Error::io(&half, "remove")(error))
-                    }
-                    _ => Ok(history),
-                }
-            }
+            Err(Error::DiskFull { .. }) => remove_half(disk, &path).map(|()| history),
             written => written.map(|()| history),
         }
     }
@@ -155,6 +147,17 @@ impl History {
             let _ = writeln!(text, "branch {} {}", after.raw(), until.raw());
         }
         with_checksum(&text)
+    }
+}
+
+/// Removes what a failed write of the file has left.
+fn remove_half(disk: &dyn Disk, path: &Path) -> Result<()> {
+    let half = path.with_extension("tmp");
+    match disk.remove(&half) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(Error::io(&half, "remove")(error))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -282,7 +285,7 @@ mod tests {
         let disk = SimDisk::new();
         take_up(&disk, 0, 10);
         let opened = Directory::open_existing(Arc::new(disk.clone()), Path::new("db"), "").unwrap();
-        disk.stop_at(disk.operations());
+        disk.fail_at(disk.operations() + 1, std::io::ErrorKind::Other);
         let (last, now) = (Timestamp::from_raw(20), Timestamp::from_raw(30));
         assert_eq!(History::take_up(&opened, last, now).unwrap(), History::default());
     }
