@@ -177,16 +177,11 @@ fn damaged_file(error: &holm::Error, context: &str) -> PathBuf {
 #[test]
 fn a_file_that_is_gone_is_found() {
     let closed = closed();
-    let newest = newest_segment(&closed);
     for (path, _) in closed.files() {
         let disk = closed.disk.crash(CrashMode::KeepUnsynced);
         disk.remove(&path).unwrap();
         let context = format!("{} is gone", path.display());
-        if path == newest {
-            // The missing segment leaves no trace: the one before it ends as if it were the last.
-            let db = self_consistent(&closed, &disk, &context);
-            drop(db);
-        } else if is_made_anew(&path) || is_spare(&closed, &path) {
+        if is_made_anew(&path) || is_spare(&closed, &path) {
             assert!(!closed.is_refused(&disk, &path, &context), "{context}");
         } else {
             assert!(closed.is_refused(&disk, &path, &context), "{context}: and nobody noticed");
