@@ -252,7 +252,7 @@ impl Node {
             }
             if !status.members.iter().any(|member| member.node == node) {
                 if status.leaving.contains(&node) {
-                    // A client would take the other answer for the end of its first attempt.
+                    // `Admin::remove` takes the words "there is no node" for a finished removal.
                     return Err(Error::Unsettled(format!("the removal of node {node} has begun")));
                 }
                 let known: Vec<_> = status.members.iter().map(|it| it.node.to_string()).collect();
@@ -333,13 +333,13 @@ pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Memb
     };
     let voters = ids(true);
     let (there, away): (Vec<NodeId>, Vec<_>) = voters.iter().partition(|it| answers(status, **it));
-    // Such a node answers, and the cluster would have to wait for it.
+    // Such a voter answers, and commits have to wait for it.
     let is_held_up = |it: &&MemberStatus| it.is_full || it.is_stalled() || it.gets_snapshot;
-    let held_up = status.members.iter().filter(is_held_up).map(|it| it.node);
-    let (own, held_up): (Vec<_>, Vec<_>) = held_up.partition(|it| *it == node);
-    let held_up = Vec::from_iter(held_up.into_iter().filter(|it| there.contains(it)));
-    let helps = own.is_empty()
-        && status.members.iter().any(|it| it.node == node && it.is_voter && it.answers());
+    let answering = status.members.iter().filter(|it| it.is_voter && it.answers());
+    let (held_up, working): (Vec<_>, Vec<_>) = answering.partition(is_held_up);
+    // To take out a node that does not work makes nothing worse.
+    let is_needed =
+        working.iter().any(|it| it.node == node) && 2 * (working.len() - 1) <= voters.len();
     match away.first() {
         _ if voters.is_empty() => Err(format!(
             "node {node} is the only one that has all the data: start others with `holm start \
@@ -353,10 +353,10 @@ pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Memb
             "the cluster could stop without node {node}, because a link between other nodes is \
              broken: mend that first; `holm cluster` names it"
         )),
-        _ if helps && 2 * (there.len() - held_up.len()) <= voters.len() => Err(format!(
+        _ if is_needed => Err(format!(
             "the cluster would stop without node {node}, because node {} takes no commits now: \
              mend that one as `holm cluster` says, or remove it first",
-            held_up[0]
+            held_up[0].node
         )),
         _ => Ok((voters, ids(false))),
     }

@@ -231,7 +231,7 @@ pub(super) fn open(
     let (wal_path, start) = (directory.wal_path(), Lsn(state.log_start));
     if !orphans.is_empty() {
         // If an earlier manifest was put back, these files have the newest data.
-        wal::check_headers(&*disk, &wal_path, directory.id().0, start)?;
+        wal::check_is_there(&*disk, &wal_path, directory.id().0, start)?;
     }
     for orphan in &orphans {
         disk.remove(orphan).map_err(Error::io(orphan, "remove"))?;

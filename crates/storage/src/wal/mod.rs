@@ -85,7 +85,7 @@ pub(crate) use group::FIRST;
 pub use group::{Wal, WalOptions, WalStats};
 pub(crate) use reader::salvage::{behind_holes, oldest_position, unreadable_before};
 pub use reader::{LogEnd, Recovered, SegmentSummary, read_log, readable_segments};
-pub(crate) use reader::{Part, check_headers, read_part};
+pub(crate) use reader::{Part, check_is_there, read_part};
 pub(crate) use record::record_bytes;
 pub use record::{EMBEDDED_GROUP, Record, RecordKind};
 pub(crate) use segment::{begin_at, list_segment_files};

@@ -134,7 +134,7 @@ pub fn read_log(
 ///
 /// # Errors
 /// `Damaged`; the system's errors.
-pub(crate) fn check_headers(
+pub(crate) fn check_is_there(
     disk: &dyn Disk,
     folder: &Path,
     database_id: [u8; 16],

@@ -48,9 +48,9 @@ fn the_loss_of_the_segment_after_a_spare_is_damage() {
 #[test]
 fn the_check_before_tables_are_removed_finds_a_lost_newest_segment() {
     let (disk, _) = with_a_spare(true);
-    check_headers(&disk, &folder(), ID, FIRST).unwrap();
+    check_is_there(&disk, &folder(), ID, FIRST).unwrap();
     disk.remove(&folder().join(segment_name(2))).unwrap();
-    assert_matches!(check_headers(&disk, &folder(), ID, FIRST), Err(Error::Damaged { .. }));
+    assert_matches!(check_is_there(&disk, &folder(), ID, FIRST), Err(Error::Damaged { .. }));
 }
 
 #[test]
