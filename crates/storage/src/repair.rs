@@ -35,8 +35,8 @@
 //! 3. the manifest is switched to them. From here on no older file is needed.
 //! 4. A new, empty segment is prepared at the log's new start, and the old ones are removed.
 //!
-//! A crash before 3 leaves the damage as it was. After 3 the log lacks its start until 4 has ended:
-//! repairing again reports it as lost, and loses nothing more.
+//! A crash before 3 leaves the damage as it was. After 3, the next opening or repair does step 4
+//! (`unfinished`).
 //!
 //! # Not here
 //! Restoring lost data: that needs a backup. Tables without their end (footer, properties, top
@@ -47,6 +47,7 @@ mod copies;
 mod log;
 mod merge;
 mod tables;
+pub(crate) mod unfinished;
 mod values;
 
 use std::path::{Path, PathBuf};
@@ -164,6 +165,7 @@ fn apply_within(
         copies::keep_files(&*disk, path, &salvage.plan.copies)?;
         tell(&salvage.plan);
         salvage.write(&disk, path, limits)?;
+        unfinished::mark_ended(&*disk, &salvage.plan.copies);
     }
     Ok(salvage.plan)
 }
@@ -240,6 +242,7 @@ impl Salvage {
                 plan.last_ts = in_tables.fold(state.checkpoint_ts, Timestamp::max);
                 let highest_ts = state.last_ts;
                 let (start, index) = (Lsn(state.log_start), state.log_index);
+                unfinished::finish(&**disk, path, id, start)?;
                 doubt_manifest(&**disk, path, id, &state, &mut plan)?;
                 let named = state.values.iter().map(|(&number, &meta)| (number, Some(meta)));
                 let values = Values::read(disk, &folder, named, &mut plan)?;
@@ -275,7 +278,20 @@ impl Salvage {
                 let there = there.into_iter().map(|number| (number, None));
                 let values = Values::read(disk, &folder, there, &mut plan)?;
                 let tables = Tables::all(&**disk, &folder, &values, &mut plan)?;
+                let in_tables = plan.last_ts;
                 let log = Log::read(&**disk, wal_folder, id, start, None, &mut plan)?;
+                // The oldest segment usually begins with commits that the tables have, too.
+                let is_told = start > oldest || !unreadable.is_empty();
+                if let Some(first) = log.first_ts.filter(|first| *first > in_tables)
+                    && start > wal::FIRST
+                    && !is_told
+                {
+                    plan.doubts.push(format!(
+                        "whether a segment of the log is lost: the tables end at timestamp \
+                         {in_tables}, and the log begins at {first}; commits in between are missing \
+                         if there were any"
+                    ));
+                }
                 plan.losses.push(format!(
                     "the manifest: the database is put together from the tables that are there \
                      and the log; the past before timestamp {} cannot be read any more",

@@ -219,6 +219,7 @@ pub(super) fn open(
     // The manifest may have been renamed by a process that died before it synced the folder. It
     // must be durable before the files that it does not name are removed.
     disk.sync_dir(path).map_err(Error::io(path, "sync"))?;
+    crate::repair::unfinished::finish(&*disk, path, directory.id(), Lsn(state.log_start))?;
     let orphans = directory.orphans(&state)?;
     directory.prepare_folders()?;
     let tables = TableStore::new(&directory, &state, table, memory, compaction.expires_records);

@@ -9,11 +9,14 @@ use crate::retention::RETENTION_NAME;
 use crate::wal;
 use crate::{Error, Result};
 
+/// The beginning of the name of each folder with copies.
+pub(super) const FOLDER_PREFIX: &str = "damaged-";
+
 /// Returns the first `damaged-<n>` that does not exist.
 pub(super) fn free_folder(disk: &dyn Disk, path: &Path) -> Result<PathBuf> {
     let mut number = 1;
     loop {
-        let folder = path.join(format!("damaged-{number}"));
+        let folder = path.join(format!("{FOLDER_PREFIX}{number}"));
         if !disk.exists(&folder).map_err(Error::io(&folder, "look for"))? {
             return Ok(folder);
         }

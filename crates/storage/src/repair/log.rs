@@ -27,6 +27,8 @@ pub(super) struct Log {
     /// A position beyond every record ever written.
     pub(super) new_start: Lsn,
     new_segment: u64,
+    /// The timestamp of the first commit that is kept.
+    pub(super) first_ts: Option<Timestamp>,
     /// Commits may be lost with a part of it.
     pub(super) is_cut: bool,
 }
@@ -42,17 +44,22 @@ impl Log {
         index: Option<u64>,
         plan: &mut RepairPlan,
     ) -> Result<Log> {
-        let mut last_index = index.unwrap_or(0);
+        let (mut last_index, mut first_ts) = (index.unwrap_or(0), None);
         let part = wal::Part { start, last: None, may_jump: index.is_none() };
         let (recovered, damage) = wal::read_part(disk, &folder, id.0, part, |record| {
             refuse_replicated(&folder, &record)?;
             plan.last_ts = plan.last_ts.max(record.timestamp);
             last_index = record.index;
-            plan.kept_transactions += u64::from(record.kind == RecordKind::Entry);
+            if record.kind == RecordKind::Entry {
+                plan.kept_transactions += 1;
+                first_ts.get_or_insert(record.timestamp);
+            }
             each_write(&folder, &record, |_, _| plan.kept_versions += 1)
         })?;
         let segments = wal::list_segment_files(disk, &folder)?;
-        let is_cut = damage.is_some() || segments.is_empty() && start == Lsn(0) && plan.is_needed();
+        // Files without a header are no log.
+        let is_missing = recovered.segments.is_empty() && start == Lsn(0);
+        let is_cut = damage.is_some() || is_missing && plan.is_needed();
         if is_cut {
             plan.losses.push(format!(
                 "the log after position {}: the transactions after timestamp {}; how many they \
@@ -63,11 +70,13 @@ impl Log {
         plan.damages.extend(damage.map(|damage| damage.into_error().to_string()));
         let bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
         let known = recovered.segments.last().map_or(start, |last| last.end.max(start));
-        // No position may be used twice, not even one in a segment whose header cannot be read.
-        let new_start =
-            Lsn((known.max(recovered.end.next).0 + bytes).next_multiple_of(8)).max(wal::FIRST);
+        // No position may be used twice: not in a segment whose header cannot be read, nor in the
+        // part of a file that was cut off.
+        let reach = wal::reach(disk, &folder, id.0)?;
+        let beyond = (known.max(recovered.end.next).0 + bytes).max(reach.0 + 1);
+        let new_start = Lsn(beyond.next_multiple_of(8)).max(wal::FIRST);
         let new_segment = segments.last().map_or(1, |(number, _)| number + 1);
-        Ok(Log { folder, id, part, last_index, new_start, new_segment, is_cut })
+        Ok(Log { folder, id, part, last_index, new_start, new_segment, first_ts, is_cut })
     }
 
     /// Writes the intact records to tables of level 0, a memtable at a time.
@@ -100,15 +109,25 @@ impl Log {
 
     /// Creates an empty log, and removes the old one.
     pub(super) fn begin_anew(&self, disk: &dyn Disk) -> Result<()> {
-        let folder: &Path = &self.folder;
-        let old = wal::list_segment_files(disk, folder)?;
-        wal::begin_at(disk, folder, self.id.0, self.new_segment, self.new_start)?;
-        for (number, _) in old.into_iter().filter(|(number, _)| *number < self.new_segment) {
-            let path = folder.join(wal::segment_name(number));
-            disk.remove(&path).map_err(Error::io(&path, "remove"))?;
-        }
-        disk.sync_dir(folder).map_err(Error::io(folder, "sync"))
+        begin_anew(disk, &self.folder, self.id, self.new_segment, self.new_start)
     }
+}
+
+/// Creates an empty log whose first segment has a number, and removes the earlier segments.
+pub(super) fn begin_anew(
+    disk: &dyn Disk,
+    folder: &Path,
+    id: DatabaseId,
+    first: u64,
+    start: Lsn,
+) -> Result<()> {
+    let old = wal::list_segment_files(disk, folder)?;
+    wal::begin_at(disk, folder, id.0, first, start)?;
+    for (number, _) in old.into_iter().filter(|(number, _)| *number < first) {
+        let path = folder.join(wal::segment_name(number));
+        disk.remove(&path).map_err(Error::io(&path, "remove"))?;
+    }
+    disk.sync_dir(folder).map_err(Error::io(folder, "sync"))
 }
 
 fn new_replay() -> Replay {

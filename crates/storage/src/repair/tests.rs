@@ -12,6 +12,8 @@ use base::key::KeyspaceId;
 use base::{Timestamp, checksum};
 use env::{CrashMode, Disk, SimDisk};
 
+mod lost_log;
+
 use super::*;
 use crate::batch::encode_batch;
 use crate::compaction::CompactionOptions;

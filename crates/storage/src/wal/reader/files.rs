@@ -38,11 +38,16 @@ impl Used {
         Window::new(&*self.file, &self.path, self.base, self.file_bytes)
     }
 
+    /// Returns the position at the end of the file, or where that was before it was cut.
+    pub(super) fn reach(&self) -> Lsn {
+        let bytes = self.file_bytes.max(self.made_bytes).saturating_sub(SEGMENT_HEADER_BYTES);
+        Lsn(self.base.0.saturating_add(bytes))
+    }
+
     /// Returns true if the log has left this segment below a position. Reads all of it if no record
     /// is at that position.
     fn ends_below(&self, position: Lsn) -> Result<bool> {
-        let bytes = self.file_bytes.max(self.made_bytes).saturating_sub(SEGMENT_HEADER_BYTES);
-        if position.0 - self.base.0 > bytes {
+        if position > self.reach() {
             return Ok(true);
         }
         let mut window = self.window();

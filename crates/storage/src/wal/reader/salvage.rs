@@ -6,7 +6,7 @@ use std::path::Path;
 use env::{Disk, OpenMode};
 
 use super::Recovered;
-use super::files::list_used;
+use super::files::{Used, list_used};
 use crate::wal::segment::{list_segments, segment_name, sound_base};
 use crate::wal::{Lsn, record};
 use crate::{Error, Result};
@@ -27,6 +27,12 @@ pub(crate) fn oldest_position(disk: &dyn Disk, folder: &Path) -> Result<Lsn> {
         }
     }
     Ok(oldest)
+}
+
+/// Returns the position up to which the files of the segments reach; zero if there is none.
+pub(crate) fn reach(disk: &dyn Disk, folder: &Path, id: [u8; 16]) -> Result<Lsn> {
+    let (used, _) = list_used(disk, folder, id, None, &mut Recovered::default())?;
+    Ok(used.iter().map(Used::reach).max().unwrap_or(Lsn(0)))
 }
 
 /// Returns the damage of the segments before a position whose headers cannot be read. Only a

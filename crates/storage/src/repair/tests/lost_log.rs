@@ -1,0 +1,110 @@
+//! Segments of the log that are gone, and states that only look so.
+
+use super::*;
+
+fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
+    Arc::new(disk.clone())
+}
+
+/// Returns the files of the log, in order.
+fn segments(disk: &SimDisk) -> Vec<PathBuf> {
+    let folder = path().join(WAL_FOLDER);
+    let numbers = wal::list_segment_files(disk, &folder).unwrap().into_iter();
+    numbers.map(|(number, _)| folder.join(wal::segment_name(number))).collect()
+}
+
+/// Stops the repair of a directory at each operation. `check` gets what a crash leaves, and whether
+/// that has a new manifest.
+fn interrupt(damaged: &SimDisk, mut check: impl FnMut(SimDisk, bool)) {
+    let manifest = |disk: &SimDisk| disk.read_file(path().join(MANIFEST_NAME)).unwrap();
+    for stop in 0.. {
+        let disk = damaged.crash(CrashMode::KeepUnsynced);
+        disk.stop_at(disk.operations() + stop);
+        if apply(&shared(&disk), &path(), "a test").is_ok() {
+            return;
+        }
+        for mode in [CrashMode::LoseUnsynced, CrashMode::KeepUnsynced] {
+            let crashed = disk.crash(mode);
+            let has_switched = manifest(&crashed) != manifest(damaged);
+            check(crashed, has_switched);
+        }
+    }
+}
+
+/// It was refused as if its newest segment were lost, and a second repair reported that loss.
+#[test]
+fn a_repair_that_has_switched_the_manifest_leaves_a_whole_database() {
+    for is_cut in [false, true] {
+        let (damaged, mut switched) = (database(), 0);
+        let (segment, at) = record_of(&damaged, b"key00450");
+        if is_cut {
+            let later = segments(&damaged).into_iter().filter(|it| *it > segment);
+            later.for_each(|it| damaged.remove(&it).unwrap());
+            damaged
+                .write_file(&segment, &damaged.read_file(&segment).unwrap()[..at as usize])
+                .unwrap();
+        } else {
+            damaged.flip_bit(&segment, at, 1).unwrap();
+        }
+        interrupt(&damaged, |disk, has_switched| {
+            if has_switched {
+                switched += 1;
+                assert_eq!(plan(&shared(&disk), &path(), "a test").unwrap().losses, [""; 0]);
+                assert_eq!(keys_in(&disk), Vec::from_iter(1..=449));
+            }
+        });
+        assert!(switched > 4, "{switched}");
+    }
+}
+
+#[test]
+fn the_old_log_of_a_repair_that_has_ended_is_refused() {
+    let disk = database();
+    let (segment, at) = record_of(&disk, b"key00450");
+    let copies = repair(&disk, &segment, at).copies.join(WAL_FOLDER);
+    segments(&disk).iter().for_each(|file| disk.remove(file).unwrap());
+    for name in disk.list(&copies).unwrap() {
+        let old = disk.read_file(copies.join(&name)).unwrap();
+        disk.write_file(path().join(WAL_FOLDER).join(name), &old).unwrap();
+    }
+    assert_matches!(open(&disk).map(drop), Err(Error::Damaged { .. }));
+}
+
+#[test]
+fn a_repair_that_has_only_made_its_copies_hides_no_lost_segment() {
+    let disk = SimDisk::new();
+    let engine = open(&disk).unwrap();
+    (1..=400).for_each(|number| commit(&engine, number));
+    engine.seal(Timestamp::from_raw(400));
+    assert!(engine.flush_next(Timestamp::from_raw(400)).unwrap());
+    commit(&engine, 401);
+    let damaged = disk.crash(CrashMode::LoseUnsynced);
+    let [_spare, newest] = &segments(&damaged)[..] else { panic!("{:?}", damaged.files()) };
+    damaged.remove(newest).unwrap();
+    interrupt(&damaged, |disk, has_switched| assert_eq!(open(&disk).is_ok(), has_switched));
+}
+
+/// A copy onto a full disk leaves files without bytes. The plan said nothing of the log.
+#[test]
+fn empty_segments_are_a_loss_without_a_manifest() {
+    let disk = database();
+    for file in segments(&disk).into_iter().chain([path().join(MANIFEST_NAME)]) {
+        disk.write_file(file, b"").unwrap();
+    }
+    let planned = plan(&shared(&disk), &path(), "a test").unwrap();
+    assert!(planned.losses.concat().contains("the log after position"), "{planned:?}");
+}
+
+/// The segments before it passed for released ones.
+#[test]
+fn a_segment_that_is_gone_without_a_manifest_is_a_doubt() {
+    let disk = database();
+    disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+    let is_doubted = || {
+        let planned = plan(&shared(&disk), &path(), "a test").unwrap();
+        planned.doubts.concat().contains("whether a segment of the log is lost")
+    };
+    assert!(!is_doubted());
+    disk.remove(&record_of(&disk, b"key00450").0).unwrap();
+    assert!(is_doubted());
+}
