@@ -173,12 +173,14 @@ pub fn found(
     let now_ms = clock.wall_ms();
     let options = replica_options(FOUNDER, &[FOUNDER.0], memory_bytes);
     let now = Timestamp::from_parts(now_ms, 0);
-    let database = cluster::Node::found(disk.clone(), directory, &options, now)?;
+    // Locked until it has NODE: a program that opened it in between would commit beside the group.
+    let locked = cluster::Node::found(disk.clone(), directory, &options, now)?;
+    let database = locked.directory().id().0;
     let mut addresses = Addresses::default();
     addresses.learn(FOUNDER, Place { address, since_ms: now_ms });
     let (node, recovery) = (FOUNDER, None);
     let identity = Identity { database, node, is_made: true, addresses, recovery };
-    identity.write(&**disk, directory)?;
+    identity.write(&**locked.directory().disk(), directory)?;
     Ok(identity)
 }
 

@@ -44,7 +44,7 @@ impl Node {
         let is_gone = || self.status().members.iter().all(|it| it.node != node);
         let needs_if = |status: &Status, gives_up: bool| {
             let is_lost = |it| is_lost(status, it, gives_up);
-            self.shared.placement().needs(node, |it| answers(status, it), is_lost)
+            self.shared.placement().needs(node, |it| stands_in(status, it, node), is_lost)
         };
         let needs = |status: &Status| needs_if(status, gives_shards_up);
         let is_one_of_two = |status: &Status| {
@@ -317,6 +317,14 @@ fn half_way(node: NodeId, error: Error) -> Error {
 /// Returns true if a node is a member, and answers.
 fn answers(status: &Status, node: NodeId) -> bool {
     status.members.iter().any(|member| member.node == node && member.answers())
+}
+
+/// Returns true if a node can keep shards going when another one leaves. A full one cannot, but it
+/// counts if that one is away or full itself: to take that out makes nothing worse.
+pub(crate) fn stands_in(status: &Status, node: NodeId, leaving: NodeId) -> bool {
+    let is_full = |node| status.members.iter().any(|it| it.node == node && it.is_full);
+    let takes_commits = |node| answers(status, node) && !is_full(node);
+    answers(status, node) && (takes_commits(node) || !takes_commits(leaving))
 }
 
 /// Returns true if a node is no member, or there is no connection to it and that `is_enough`.

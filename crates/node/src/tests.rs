@@ -225,6 +225,17 @@ fn the_thread_of_the_replicas_does_not_write_the_file_node() {
     assert_eq!(wrote, [(name("holm-from"), true), (name("holm-flush"), true)]);
 }
 
+#[test]
+fn a_directory_stays_locked_until_it_is_that_of_a_node() {
+    let (bed, (tell, told)) = (Bed::new(), channel());
+    let below = bed.disk.disk.clone();
+    bed.disk
+        .on_write(move || _ = tell.send(below.lock(Path::new("db/LOCK"), "a program").is_err()));
+    let disk: Arc<dyn Disk> = bed.disk.clone();
+    found(&disk, &SystemClock, Path::new("db"), bed.address.clone(), MEMORY_BYTES).unwrap();
+    assert_eq!(Vec::from_iter(told.try_iter()), [true]);
+}
+
 /// Its connections may outlast it, and the next node in the directory may have another number.
 #[test]
 fn a_node_that_has_ended_leaves_the_file_node_alone() {
@@ -439,6 +450,8 @@ fn a_voter_stays_while_another_one_answers_and_takes_no_commits() {
                 member.is_full = member.node == nodes[full].id();
             }
             status.broken_links = placement::BrokenLinks::default();
+            let counts = crate::leaving::stands_in(&status, nodes[full].id(), nodes[leaving].id());
+            assert_eq!(counts, full == leaving, "for the other shards");
             crate::leaving::without(&status, nodes[leaving].id())
         };
         assert!(may_leave(2, 1).unwrap_err().contains("takes no commits"));

@@ -33,7 +33,7 @@ use crate::version::VERSION;
 impl Node {
     /// Turns the database of a single node into the first replica of a group, which is a quorum
     /// alone until others join; creates the database if there is none. `now` is the time of the
-    /// wall clock. Returns the id of the database.
+    /// wall clock. Returns the engine, which is closed and keeps the directory locked.
     ///
     /// # Errors
     /// Those of the disk; the database is unchanged then.
@@ -45,7 +45,7 @@ impl Node {
         path: &Path,
         options: &ReplicaOptions,
         now: Timestamp,
-    ) -> Result<[u8; 16], Error> {
+    ) -> Result<Arc<Engine>, Error> {
         let (mut engine, _) = Engine::open(disk, path, options.engine())?;
         engine.take_up_history(now)?;
         let engine = Arc::new(engine);
@@ -76,7 +76,7 @@ impl Node {
         engine.seal(last);
         write_state(&engine, FIRST_GROUP, &state)?;
         engine.close()?;
-        Ok(engine.directory().id().0)
+        Ok(engine)
     }
 
     /// Creates the directory of a node that joins a group. `options.members` are voters of the
