@@ -44,7 +44,9 @@ pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits
         };
         let asked = db.clone();
         let Ok(Ok(mergeable)) = blocking(move || asked.mergeable_shards()).await else { continue };
-        if is_past_needed(&order, db.holds().iter().filter(|it| it.is_kept).map(|it| it.from)) {
+        let holds = db.holds().into_iter().filter(|it| it.is_kept).map(|it| it.from);
+        // That is also what the retention and readers keep.
+        if is_past_needed(&order, holds.chain([db.oldest_kept()])) {
             continue;
         }
         let nodes = node.status().members.len();
@@ -84,8 +86,8 @@ fn in_order(route: &Route) -> Vec<u64> {
     split.gateway.shards().iter().map(|shard| shard.place.shard).collect()
 }
 
-/// Returns true if a hold is older than a shard that has replaced lost keys, whose number is the
-/// second of that. It has no past, nor have those split off it, and a merge would take that of the
+/// Returns true if a past is kept from before a shard that has replaced lost keys, whose number is
+/// the second of that. It has no past, nor have those split off it, and a merge would take that of the
 /// neighbour.
 fn is_past_needed(shards: &[u64], mut holds: impl Iterator<Item = Timestamp>) -> bool {
     let newest = shards.iter().max().filter(|shard| **shard >= FIRST_REPLACEMENT);

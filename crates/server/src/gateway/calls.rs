@@ -169,16 +169,12 @@ impl Gateway {
         is_anchored && id.is_none_or(|id| Timestamp::from_raw(id.start) > self.split_at)
     }
 
-    /// Refuses a program's commit under a name that a client library has made, and told it with
-    /// `OutcomeUnknown`. It would look for the first attempt in the first shard, and commit again.
-    fn check_is_no_repetition(&self, asked: &CommitRequest) -> Answered<()> {
-        let is_elsewhere =
-            |id: &TxnId| ids::is_of_client(id.home) && self.is_anchored(Some(id), true);
-        if !asked.anchored
-            && asked.route.is_none_or(|route| route.shard == 0)
-            && asked.id.as_ref().is_some_and(is_elsewhere)
-            && asked.writes.iter().any(|set| !set.writes.is_empty())
-        {
+    /// Refuses writes without an anchor under a name that a client library has made, and told with
+    /// `OutcomeUnknown`. They would look for the first attempt in the first shard, and commit again.
+    fn check_is_no_repetition(&self, id: Option<&TxnId>, route: Option<Route>) -> Answered<()> {
+        let is_of_client = id.is_some_and(|id| ids::is_of_client(id.home));
+        // With a route it comes from a node that has checked it.
+        if is_of_client && self.is_anchored(id, true) && route.is_none_or(|it| it.shard == 0) {
             let what = "the outcome of a transaction with this name is recorded beside a key that \
                         it wrote: settle it through the client that ran it, and use a new name";
             return Err(to_status(&Error::Invalid(what.into())));
@@ -312,7 +308,9 @@ impl Database for Gateway {
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitResponse>, Status> {
         let (head, mut asked) = self.enter(Operation::Commit, request)?;
-        self.check_is_no_repetition(&asked)?;
+        if !asked.anchored && asked.writes.iter().any(|set| !set.writes.is_empty()) {
+            self.check_is_no_repetition(asked.id.as_ref(), asked.route)?;
+        }
         let is_lifetimes = |set: &WriteSet| set.keyspace == LIFETIMES;
         if asked.writes.iter().any(is_lifetimes) {
             self.write_lifetimes(&head, &mut asked).await?;
@@ -352,6 +350,9 @@ impl Database for Gateway {
         // The shards do not learn who calls.
         if !crate::precedence::may_precede(&self.host.users, &head.caller, &asked) {
             (asked.forgoes_precedence, asked.precedence) = (true, None);
+        }
+        if !asked.anchored && protocol::anchor::of_operations(&asked.operations).is_some() {
+            self.check_is_no_repetition(asked.id.as_ref(), asked.route)?;
         }
         let shards = self.touched_by(&asked.operations).await?;
         let has_reads = !asked.operations.iter().all(is_blind);

@@ -90,11 +90,11 @@ macro_rules! ask {
 }
 
 /// Copies everything that is committed now to a new database in a directory that is empty or does
-/// not exist. It gets the retention of the shards.
+/// not exist. It is written with these options.
 pub(crate) async fn copy_to(
     host: Arc<Host>,
     directory: PathBuf,
-    retention: Duration,
+    options: holm::Options,
 ) -> Answered<Checkpoint> {
     let _running = host.copies.begin(&directory).map_err(|error| to_status(&error))?;
     // A shutdown waits for calls that have this, also if their client has left.
@@ -111,7 +111,7 @@ pub(crate) async fn copy_to(
     let (parts, receiver) = mpsc::channel(AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
         claim(&unfinished)?;
-        let copied = copy(&unfinished, &directory, ts, retention, receiver);
+        let copied = copy(&unfinished, &directory, ts, options, receiver);
         // What cannot be removed is reported by the next copy to the same place.
         let _ = std::fs::remove_dir_all(&unfinished);
         copied

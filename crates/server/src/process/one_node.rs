@@ -242,6 +242,8 @@ async fn the_name_of_a_client_is_not_repeated_without_its_anchor() {
         };
         commit("1", true).await.unwrap();
         assert_eq!(commit("2", false).await.unwrap_err().code(), Code::InvalidArgument);
+        let batch = ExecuteRequest { id, operations: vec![put("z", "3")], ..Default::default() };
+        assert_eq!(world.execute(&batch).await.unwrap_err().code(), Code::InvalidArgument);
         assert_eq!(world.get("z").await, Some(bytes("1")));
     })
     .await;

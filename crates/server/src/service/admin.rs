@@ -16,6 +16,9 @@ use crate::identity::describe;
 use crate::observe::Operation;
 use crate::route::no_leader;
 
+/// A copy of several shards takes as much memory again as its node may, but no more than this.
+const COPY_MEMORY_BYTES_MAX: usize = 256 << 20;
+
 #[tonic::async_trait]
 impl Admin for Service {
     async fn status(
@@ -66,8 +69,11 @@ impl Admin for Service {
         let made = match self.db.is_part() {
             true => {
                 // Goes on to its end, or to a clean failure, if the client leaves.
-                let (host, retention) = (self.host.clone(), self.db.retention());
-                let copying = tokio::spawn(copy_to(host, request.directory.into(), retention));
+                let memory_bytes = self.db.stats().engine.memory_budget_bytes;
+                let options = holm::Options::new().retention(self.db.retention());
+                let options = options.memory(memory_bytes.min(COPY_MEMORY_BYTES_MAX));
+                let copying =
+                    tokio::spawn(copy_to(self.host.clone(), request.directory.into(), options));
                 match copying.await.map_err(|error| Status::internal(error.to_string())).flatten() {
                     Ok(made) => Ok(made),
                     Err(status) => return call.end_with(Err(status)),

@@ -4,7 +4,6 @@
 //! lifetimes. So rows go in transactions until a long stretch of them has had no lifetime.
 
 use std::path::Path;
-use std::time::Duration;
 
 use base::Timestamp;
 use holm::{
@@ -75,11 +74,11 @@ pub(super) fn copy(
     unfinished: &Path,
     directory: &Path,
     ts: Timestamp,
-    retention: Duration,
+    options: holm::Options,
     mut parts: mpsc::Receiver<Part>,
 ) -> Result<Checkpoint> {
     // Below, so that what a killed server leaves does not open as a database.
-    let db = holm::Options::new().retention(retention).open(unfinished.join("part"))?;
+    let db = options.open(unfinished.join("part"))?;
     let mut target: Option<Target> = None;
     let end = |target: Option<Target>| target.map_or(Ok(()), |mut it| it.end_load());
     loop {
@@ -109,6 +108,8 @@ pub(super) fn copy(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -116,7 +117,8 @@ mod tests {
         let parent = std::env::temp_dir().join(format!("holm-target-{}", std::process::id()));
         let ((parts, receiver), day) = (mpsc::channel(1), Duration::from_secs(86_400));
         assert!(parts.try_send(Part::End).is_ok());
-        copy(&parent.join("a"), &parent.join("b"), Timestamp::ZERO, day, receiver).unwrap();
+        let options = holm::Options::new().retention(day);
+        copy(&parent.join("a"), &parent.join("b"), Timestamp::ZERO, options, receiver).unwrap();
         let retention = Db::open(parent.join("b")).unwrap().retention();
         std::fs::remove_dir_all(parent).unwrap();
         assert_eq!(retention, day);
