@@ -20,8 +20,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join};
-use holm_client::{Result, Watch, WatchFrom};
+use futures_util::future::{join_all, try_join3};
+use holm_client::{Result, Scan, Watch, WatchFrom};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -75,15 +75,19 @@ struct Known {
     was_spared: bool,
 }
 
-/// Reads from the shards that the renewal of a lease needs, and from that of its first key.
+/// Reads from the shards that the renewal of a lease needs, and from those of its first and its last
+/// key. To read all keys of a large lease would take longer than [`READ_TIME`].
 async fn read_rows(store: &Store, id: i64) -> Result<()> {
     let now = store.db.snapshot().await?;
-    let mut keys = now.scan(&store.attached, typed::prefix(&id)).limit(1);
-    let (_, first) = try_join(store.lease(&now, id), keys.try_next()).await?;
-    if let Some((_, key)) = first.and_then(|row| typed::decode::<(i64, Vec<u8>)>(row.key()).ok()) {
-        now.get(&store.rows, row_key(&key)).await?;
-    }
-    Ok(())
+    let keys = || now.scan(&store.attached, typed::prefix(&id)).limit(1);
+    let read_one = async |mut keys: Scan<'_>| {
+        let row = keys.try_next().await?;
+        match row.and_then(|row| typed::decode::<(i64, Vec<u8>)>(row.key()).ok()) {
+            Some((_, key)) => now.get(&store.rows, row_key(&key)).await.map(drop),
+            None => Ok(()),
+        }
+    };
+    try_join3(store.lease(&now, id), read_one(keys()), read_one(keys().reverse())).await.map(drop)
 }
 
 fn time_of(lease: Lease) -> Duration {

@@ -382,7 +382,14 @@ impl Watchers {
     async fn asked_all(&mut self, arrived: Vec<Result<WatchRequest, Status>>) -> Result<(), Gone> {
         let head = OnceCell::new();
         for request in arrived {
-            self.asked(request.map_err(|_| Gone)?, &head).await?;
+            match request {
+                Ok(request) => self.asked(request, &head).await?,
+                Err(status) => {
+                    // Or all watches of the stream would end as if nothing were wrong.
+                    let _ = self.out.sender.send(Err(status)).await;
+                    return Err(Gone);
+                }
+            }
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::queue::{LOOK_EVERY, Order, Queue};
-use super::{AGAIN_AFTER, is_created, new_id, operation};
+use super::{AGAIN_AFTER, is_created, new_id, oldest_of, operation};
 use crate::accounts::Right;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -80,6 +80,11 @@ impl Api {
         // With `prev_kv` the caller needs the right to read, too.
         let put = PutRequest { key: own, value, lease, prev_kv: true, ..PutRequest::default() };
         validate::length(&put)?;
+        if caller.is_named() {
+            // The wait tells it when other keys of the queue go.
+            let queue = oldest_of(name);
+            self.now(&caller, &[(Right::Read, Span::new(&queue.key, &queue.range_end))]).await?;
+        }
         if is_own {
             self.writer.ask(caller.clone(), Ask::Grant { id: lease, ttl: OWN_LEASE }).await?;
         }
@@ -148,7 +153,7 @@ impl Part {
     async fn order(&self) -> Result<Arc<Order>, Status> {
         let order = self.queue.read(&self.api).await?;
         let has_waited = order.revision > self.claim;
-        if has_waited && self.caller.is_named() && order.up_to(&self.key).len() == 1 {
+        if has_waited && order.up_to(&self.key).len() == 1 {
             self.api.now(&self.caller, &[(Right::Write, Span::new(&self.key, b""))]).await?;
         }
         Ok(order)

@@ -124,6 +124,15 @@ async fn nothing_comes_between_the_fragments_of_a_revision() {
     assert_eq!(tokio::join!(told, read).1.len(), 2);
 }
 
+/// The stream ended with the status OK.
+#[tokio::test]
+async fn a_request_that_cannot_be_read_ends_the_stream_with_its_error() {
+    let ((_directory, api), (out, mut answers)) = (api().await, mpsc::channel(1));
+    let mut stream = Watchers::new(api, Caller::Server, out);
+    assert!(stream.asked_all(vec![Err(Status::out_of_range("too large"))]).await.is_err());
+    assert_eq!(answers.try_recv().unwrap().err().unwrap().message(), "too large");
+}
+
 /// At a node that does not lead, nearly each answer after a delete had the revision before it.
 #[tokio::test]
 async fn progress_is_not_older_than_a_write_that_was_acknowledged() {

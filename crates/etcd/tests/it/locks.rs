@@ -198,6 +198,31 @@ async fn a_user_who_may_only_write_some_keys_neither_locks_nor_defragments() {
     }
 }
 
+/// Its wait showed whether there were other keys, and when they went.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_only_read_its_own_key_gets_no_lock() {
+    let server = server_with_leases().await;
+    let [_, ada] = root_and_ada(&server, json!({ "permType": "READWRITE", "key": "l/1" })).await;
+    let answer = server.call("lock/lock", Some(&ada), json!({ "name": "l", "lease": "1" })).await;
+    assert_eq!(answer["message"], "etcdserver: permission denied");
+}
+
+/// It got a lock that it could neither release nor renew.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_without_a_user_gets_no_lock_once_one_is_needed() {
+    let server = server_with_leases().await;
+    let lock = |lease: &'static str| {
+        let (server, request) = (server.clone(), json!({ "name": "l", "lease": lease }));
+        tokio::spawn(async move { server.call("lock/lock", None, request).await })
+    };
+    lock("1").await.unwrap();
+    let waits = lock("2");
+    server.watch(None, json!({ "key": "l/2", "start_revision": "1" }), 1).await;
+    let [root, _] = root_and_ada(&server, json!({ "permType": "READ", "key": "x" })).await;
+    server.call("lock/unlock", Some(&root), json!({ "key": "l/1" })).await;
+    assert_eq!(waits.await.unwrap()["message"], "etcdserver: user name is empty");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_who_loses_the_right_while_waiting_gets_no_lock() {
     let server = server_with_leases().await;
