@@ -238,6 +238,27 @@ mod tests {
     use super::*;
     use crate::{Environment, Options};
 
+    /// It slept on, and a watch did not get the end of a later lifetime until somebody read.
+    #[test]
+    fn a_reader_that_ends_lifetimes_tells_their_thread_of_the_next_one() {
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
+        let environment =
+            Environment { disk, clock: clock.clone(), seed: 1, has_background: false };
+        let db = Options::new().open_in(environment, "db").unwrap();
+        let (rows, mut txn) = (db.keyspace("rows").unwrap(), db.begin());
+        for (key, seconds) in [("first", 1), ("next", 60)] {
+            txn.put(&rows, key, "1").unwrap();
+            txn.set_lifetime(&rows, key, Duration::from_secs(seconds)).unwrap();
+        }
+        txn.commit().unwrap();
+        let was_told =
+            || std::mem::take(&mut db.inner().lifetimes.signal.told.lock().unwrap().work);
+        assert!(was_told());
+        clock.advance(2000);
+        assert_eq!(db.get(&rows, "first").unwrap(), None);
+        assert!(was_told());
+    }
+
     /// Commits went on until the memory was full, and the probes of a server found it alive.
     #[test]
     fn a_panic_of_a_thread_ends_all_writes() {

@@ -327,8 +327,9 @@ impl Inner {
 
     #[cold]
     fn end_due(&self) {
-        if self.clock.hold_ms() >= self.lifetimes.due_ms() {
-            self.end_some();
+        if self.clock.hold_ms() >= self.lifetimes.due_ms() && self.end_some().is_some() {
+            // `note` counts on that thread to wake by the time that this call has set.
+            self.lifetimes.signal.work();
         }
     }
 
