@@ -577,8 +577,8 @@ impl Database {
     }
 
     /// Closes this handle. A database in this process is closed if this is its last handle and no
-    /// transactions, snapshots or watches are left. A server is told of those that were dropped;
-    /// that takes a second at most.
+    /// transactions, snapshots or watches are left, nor calls that were dropped and still run. A
+    /// server is told of what was dropped; that takes a second at most.
     ///
     /// # Errors
     /// As [`Db::close`].

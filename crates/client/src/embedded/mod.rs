@@ -43,6 +43,8 @@ pub(crate) async fn run_blocking<R: Send + 'static>(
 /// A transaction of the library, shared by reads that run at the same time.
 pub(crate) struct Transaction {
     txn: Arc<Shared>,
+    /// The conflict that has ended it in a call that was given up. Later calls return it.
+    unseen: Arc<Mutex<Option<Error>>>,
     settings: Settings,
     /// What it gives way to, before its first lock or else its commit.
     precedence: Option<Precedence>,
@@ -52,8 +54,8 @@ pub(crate) struct Transaction {
 /// Also used by threads that may block, until its commit takes it.
 type Shared = Mutex<Option<holm::Transaction>>;
 
-fn lock(txn: &Shared) -> MutexGuard<'_, Option<holm::Transaction>> {
-    txn.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Transaction {
@@ -82,6 +84,7 @@ impl Transaction {
         }
         Transaction {
             txn: Arc::new(Mutex::new(Some(builder.begin()))),
+            unseen: Arc::default(),
             settings,
             precedence: Some(precedence),
             has_lifetimes: false,
@@ -89,7 +92,9 @@ impl Transaction {
     }
 
     fn with<R>(&self, f: impl FnOnce(&mut holm::Transaction) -> Result<R>) -> Result<R> {
-        f(lock(&self.txn).as_mut().ok_or(Error::Finished)?)
+        let mut txn = lock(&self.txn);
+        lock(&self.unseen).clone().map_or(Ok(()), Err)?;
+        f(txn.as_mut().ok_or(Error::Finished)?)
     }
 
     pub(crate) fn read_timestamp(&self) -> Result<Timestamp> {
@@ -128,11 +133,7 @@ impl Transaction {
     ) -> Result<()> {
         self.give_way().await;
         let _in_line = InLine(self);
-        poll_fn(|cx| match lock(&self.txn).as_mut() {
-            Some(txn) => poll(txn, cx),
-            None => Poll::Ready(Err(Error::Finished)),
-        })
-        .await
+        poll_fn(|cx| self.with(|txn| Ok(poll(txn, cx)))?).await
     }
 
     async fn give_way(&mut self) {
@@ -147,14 +148,20 @@ impl Transaction {
         &mut self,
         call: impl FnOnce(&mut holm::Transaction) -> Result<R> + Send + 'static,
     ) -> Result<R> {
-        let waiting = Arc::new(());
+        self.with(|_| Ok(()))?;
+        let (waiting, unseen) = (Arc::new(()), self.unseen.clone());
         let (txn, caller) = (Arc::downgrade(&self.txn), Arc::downgrade(&waiting));
-        run_blocking(move || {
+        let done = run_blocking(move || {
             let txn = txn.upgrade().ok_or(Error::Finished)?;
             let mut txn = lock(&txn);
-            call(txn.as_mut().filter(|_| caller.strong_count() > 0).ok_or(Error::Finished)?)
-        })
-        .await
+            let done =
+                call(txn.as_mut().filter(|_| caller.strong_count() > 0).ok_or(Error::Finished)?);
+            *lock(&unseen) = done.as_ref().err().filter(|error| error.is_retryable()).cloned();
+            done
+        });
+        let done = done.await;
+        *lock(&self.unseen) = None;
+        done
     }
 
     pub(crate) async fn set_lifetime(

@@ -64,6 +64,31 @@ async fn a_lock_that_is_not_waited_for_is_as_if_never_asked_for() {
     .await;
 }
 
+/// On a directory the next call got `Finished`, so `transact` did not run it again.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_conflict_of_a_lock_that_is_not_waited_for_is_not_lost() {
+    everywhere(|db: Database| async move {
+        let (rows, mut txn) = (db.keyspace("rows").await.unwrap(), db.begin());
+        txn.get(&rows, "read").await.unwrap();
+        for key in ["read", "locked"] {
+            db.put(&rows, key, "1").await.unwrap();
+        }
+        let mut call = Box::pin(txn.get_for_update(&rows, "locked"));
+        let answer = at_once(&mut call).await;
+        // Time for the call to meet the conflict. If it has not, the commit does.
+        for _ in 0..20 {
+            db.put(&rows, "other", "1").await.unwrap();
+        }
+        drop(call);
+        let ended = match answer.unwrap_or(Ok(None)).and_then(|_| txn.put(&rows, "a", "1")) {
+            Ok(()) => txn.commit().await.unwrap_err(),
+            Err(error) => error,
+        };
+        assert!(ended.is_retryable(), "{ended}");
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_put_that_is_refused_leaves_the_lifetime() {
     everywhere(|db: Database| async move {
