@@ -659,6 +659,24 @@ mod tests {
         assert!(noted_parts[10] >= 9, "{noted_parts:?}");
     }
 
+    /// The next attempt went on behind the file that had failed, and the backup lacked its rows.
+    #[tokio::test]
+    async fn no_file_is_noted_behind_one_that_has_failed() {
+        let folder = tempfile::TempDir::new().unwrap();
+        let path = |name| folder.path().join(name).to_str().unwrap().to_string();
+        let db = Database::open(&path("db")).await.unwrap();
+        let backups = Backups::open_or_create(&path("backups"), None).await.unwrap();
+        let set = new_set(&db, Kind::Full, Timestamp::ZERO, &[]).unwrap();
+        let keep = Keep { db: &db, name: "test".into(), from: db.now().await.unwrap() };
+        let options = SaveOptions::default();
+        let mut writer = Writer::new(&backups, set, keep, &options);
+        writer.write("later", None);
+        let failed = (Err(Error::Invalid("no memory".into())), ("earlier".to_string(), None));
+        let error = writer.add_written(Some(Ok(failed))).unwrap_err();
+        writer.break_off(&error).await.unwrap();
+        assert!(writer.set.parts.is_empty() && writer.reached.is_none());
+    }
+
     /// A shard that replaces a lost one answers `TooOld`, so each later attempt would fail, too.
     #[tokio::test]
     async fn a_backup_goes_on_after_an_error_unless_its_moment_is_lost() {
