@@ -17,7 +17,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::form::shown;
 use crate::output::Format;
@@ -160,6 +160,7 @@ pub(crate) fn speak(format: Format) {
 
 /// Prints the error of a command, and returns the program's exit code.
 pub(crate) fn code_of(result: Result) -> ExitCode {
+    take_notices().iter().for_each(|notice| say(notice));
     match result {
         Ok(()) | Err(Failure::OutputClosed) => ExitCode::SUCCESS,
         Err(Failure::Silent) => ExitCode::FAILURE,
@@ -173,7 +174,25 @@ pub(crate) fn code_of(result: Result) -> ExitCode {
 
 /// Prints one line to standard error.
 pub(crate) fn say(message: &str) {
+    if let Some(held) = notices().as_mut() {
+        return held.push(one_line(message).to_string());
+    }
     say_as(message, json!({ "notice": one_line(message) }));
+}
+
+/// Has [`say`] keep its lines for [`take_notices`], because standard error is for a result.
+pub(crate) fn hold_notices() {
+    *notices() = Some(Vec::new());
+}
+
+/// Returns the lines that were kept, and lets later ones be printed.
+pub(crate) fn take_notices() -> Vec<String> {
+    notices().take().unwrap_or_default()
+}
+
+fn notices() -> MutexGuard<'static, Option<Vec<String>>> {
+    static HELD: Mutex<Option<Vec<String>>> = Mutex::new(None);
+    HELD.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn say_as(message: &str, object: serde_json::Value) {

@@ -61,6 +61,9 @@ pub(crate) struct Args {
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let format = FileFormat::choose(args.format, &args.file)?;
+    if context.output.is_json() {
+        crate::exit::hold_notices();
+    }
     if args.file.extension().is_some_and(|it| it.eq_ignore_ascii_case("gz")) {
         say("this file is not packed, whatever its name: `holm export - | gzip` packs one");
     }
@@ -95,11 +98,15 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 fn tell(context: &Context, rows: u64, timestamp: Timestamp) {
     if context.output.is_json() {
         // Standard output may be the exported file.
-        let told = json!({
+        let mut told = json!({
             "rows": rows,
             "timestamp": timestamp.raw(),
             "timestamp_text": timestamp.to_string(),
         });
+        let notices = crate::exit::take_notices();
+        if !notices.is_empty() {
+            told["notices"] = notices.into();
+        }
         let _ = writeln!(io::stderr(), "{told}");
     } else {
         let keyspace = &context.target.keyspace;

@@ -1,7 +1,7 @@
 //! `holm repair`.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,8 +69,24 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                 shown(&plan.copies)
             ),
         )),
-        false => told,
+        false if args.yes => told,
+        false => check_has_ended(&directory).and(told),
     }
+}
+
+/// Returns the marks of repairs that may have lost something, and have not got to [`note_losses`].
+fn marks_in(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let marks = std::fs::read_dir(directory)?.flatten().map(|it| it.path().join(UNNOTED));
+    Ok(marks.filter(|mark| mark.exists()).collect())
+}
+
+/// Refuses a directory with such a mark. It may open, but its losses were told to nobody.
+pub(super) fn check_has_ended(directory: &Path) -> Result {
+    // The opening reports a directory that cannot be read.
+    let Some(mark) = marks_in(directory).unwrap_or_default().pop() else { return Ok(()) };
+    let what = "a repair has not ended, and may have lost rows and users: run `holm repair --yes`; \
+                to go on without that, remove";
+    Err(Failure::with_code(Code::Damaged, format!("{}: {what} {}", shown(directory), shown(&mark))))
 }
 
 /// Repairs. If that fails on the way, it tells the losses, which the next run may not find again.
@@ -121,9 +137,7 @@ fn mark_losses(folder: &Path) -> std::io::Result<()> {
 /// Has imports begin anew and the revision of the API of etcd jump, if this repair has lost
 /// something, or an earlier one that has ended before this step.
 fn note_losses(db: &Db, plan: &RepairPlan, directory: &Path) -> Result {
-    let entries = std::fs::read_dir(directory).map_err(Failure::io(directory, "read"))?;
-    let marks = entries.flatten().map(|it| it.path().join(UNNOTED));
-    let marks = Vec::from_iter(marks.filter(|mark| mark.exists()));
+    let marks = marks_in(directory).map_err(Failure::io(directory, "read"))?;
     let has_readers = [ETCD_REVISIONS, NOTES_KEYSPACE].map(|it| db.find_keyspace(it).is_some());
     if (may_lose(plan) || !marks.is_empty()) && has_readers.contains(&true) {
         // Twice, because the hold has to be newer than the last commit.

@@ -201,6 +201,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         config.refuse_strangers()?;
     }
     crate::target::warn_of_root(&config.db);
+    super::repair::check_has_ended(&config.db)?;
     if context.target.user.is_some() {
         crate::exit::say("--user is for clients: a server logs in as the user in HOLM_USER");
     }

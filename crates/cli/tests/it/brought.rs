@@ -595,6 +595,13 @@ fn imports_and_the_api_of_etcd_learn_once_of_a_repair_that_has_not_ended() {
     std::fs::create_dir(bed.path.join("holm-data/damaged-1")).unwrap();
     assert_eq!(holds_after_repair(), [false, true]);
     bed.write("holm-data/damaged-1/UNNOTED", "");
+    // The address is taken, so a server that is not refused ends, too.
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = taken.local_addr().unwrap().to_string();
+    for arguments in [&["repair"][..], &["start", "--listen", &listen, "--admin", "127.0.0.1:0"]] {
+        let said = bed.holm(arguments, b"");
+        assert!(said.code == 4 && said.err.contains("a repair has not ended"), "{said:?}");
+    }
     assert_eq!(holds_after_repair(), [true, false]);
     assert_eq!(holds_after_repair(), [true, true]);
 }

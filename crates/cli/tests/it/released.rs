@@ -195,3 +195,31 @@ fn the_pages_of_a_server_have_what_those_of_released_versions_had() {
         assert_eq!(served.page(page).0, 200, "{page}");
     }
 }
+
+#[test]
+fn lines_of_a_log_between_records_are_passed_over() {
+    let text = "[INFO] config {a=1}\n{\"id\":1}\n[2027-01-09 12:00] {\"id\":9}\n{\"id\":2}\n[x]";
+    let import = ["import", "-", "--format", "jsonl", "--key", "id", "--skip-bad"];
+    let said = Bed::new().holm(&import, text.as_bytes());
+    assert_eq!(said.out, b"imported 2 records into default, passed over 3 bad lines\n", "{said:?}");
+}
+
+#[test]
+fn the_result_of_an_export_in_json_is_alone_on_standard_error() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    let said = bed.holm(&["-o", "json", "export", "--format", "jsonl", "rows.gz"], b"");
+    let told: serde_json::Value = serde_json::from_str(&said.err).unwrap();
+    assert!(told["rows"] == 1 && told["notices"][0].is_string(), "{told}");
+}
+
+#[test]
+fn a_script_that_only_reads_succeeds_if_its_reader_leaves() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    for (last, code) in [("scan", 0), ("put a 2", 1)] {
+        bed.write("script", format!("{}{last}\n", "get a\n".repeat(100_000)));
+        let said = bed.sh("(holm shell < script 2> said; echo $? > code) | head -n 1; cat code");
+        assert_eq!(String::from_utf8(said.stdout).unwrap(), format!("1\n{code}\n"));
+    }
+}

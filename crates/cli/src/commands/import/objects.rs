@@ -76,6 +76,13 @@ impl Objects {
             let record = Err(Fault::Cut(what.to_string()));
             return Ok(is_cut.then(|| Item { line: source.place().line, record }));
         }
+        // Of all that begins so, only a line of a log is not passed over as an array.
+        if source.ahead().starts_with(b"[") {
+            let (line, length) = (source.place().line, read_line(source)?);
+            source.advance(length);
+            let record = Err(Fault::Record("this is not a JSON object".to_string()));
+            return Ok(Some(Item { line, record }));
+        }
         loop {
             match read(source.ahead(), &self.shape) {
                 Read::Object(length, record) => {
@@ -113,6 +120,9 @@ impl Objects {
             };
             let length = match byte {
                 b'[' => {
+                    if self.arrays == 0 && !self.shares_line && is_at_tag(source)? {
+                        return Ok(true);
+                    }
                     self.arrays += 1;
                     self.shares_line = true;
                     1
@@ -198,6 +208,19 @@ impl Objects {
         self.has_skipped |= passed != Passed::ToItsEnd;
         let fault = if passed == Passed::Others { Fault::Rest(what) } else { Fault::Record(what) };
         Ok(Some(Item { line, record: Err(fault) }))
+    }
+}
+
+/// Returns true at a tag such as `[INFO]` or `[2027-01-09 12:00]`, with which lines of logs begin.
+fn is_at_tag(source: &mut Source) -> Result<bool> {
+    const TAG_BYTES_MAX: usize = 256;
+    loop {
+        let rest = &source.ahead()[1..];
+        match rest.iter().take(TAG_BYTES_MAX).position(|byte| b"[]{}\"\r\n".contains(byte)) {
+            Some(end) => return Ok(rest[end] == b']' && !rest[..end].trim_ascii().is_empty()),
+            None if rest.len() < TAG_BYTES_MAX && source.read_more()? => {}
+            None => return Ok(false),
+        }
     }
 }
 

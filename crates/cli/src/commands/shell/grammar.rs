@@ -71,6 +71,14 @@ pub(super) enum Command {
     Exit,
 }
 
+impl Command {
+    /// Returns true if nothing but its answer is lost when it is left out.
+    pub(super) fn only_reads(&self) -> bool {
+        use Command::{At, Get, Help, Keyspaces, Scan, Stats, Use};
+        matches!(self, Get { .. } | Scan { .. } | Use { .. } | At { .. } | Keyspaces | Stats | Help)
+    }
+}
+
 /// What can be said of a transaction when it begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Mode {

@@ -85,12 +85,13 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
         };
         match result.and_then(|()| context.output.flush()) {
             Ok(()) => {}
-            // That is a success only if nothing was left to do.
+            // That is a success only if nothing was left to do but to read.
             Err(Failure::OutputClosed) => {
                 let is_last = loop {
                     let Ok(Some(_)) = lines.next(&mut line) else { break failed == 0 };
                     match grammar.parse(&String::from_utf8_lossy(&line)) {
                         Ok(None) => {}
+                        Ok(Some(command)) if command.only_reads() => {}
                         next => break matches!(next, Ok(Some(Command::Exit))) && failed == 0,
                     }
                 };

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use holm_backup::{Backups, Key, Kind, SaveOptions, Set, time};
-use holm_client::{Admin, Database};
+use holm_client::{Admin, ClusterStatus, Database};
 use server::LocalCalls;
 use server::settings::Config;
 use tracing::{info, warn};
@@ -100,7 +100,7 @@ async fn open_if_leading(
 ) -> Result<Option<(Admin, Database)>, String> {
     let (url, options) = (own::url(config, listen), own::options(config, listen)?);
     let admin = Admin::with(&url, &options).map_err(|error| error.to_string())?;
-    if !leads(calls, &admin).await.map_err(|error| error.to_string())? {
+    if leads(calls, &admin).await.map_err(|error| error.to_string())? != Some(true) {
         return Ok(None);
     }
     Ok(Some((admin, options.open(&url).await.map_err(|error| error.to_string())?)))
@@ -145,16 +145,24 @@ async fn warn_of_restores<T>(db: &Database) -> T {
     }
 }
 
-/// Returns true for the leader of a cluster, and for a server by itself. Any node passes the
-/// question on to the leader.
-async fn leads(calls: &LocalCalls, admin: &Admin) -> holm_client::Result<bool> {
-    let status = admin.cluster().await?;
-    Ok(if status.leader == 0 { status.node == 0 } else { status.leader == calls.node() })
+/// Returns true for the leader of a cluster, and for a server by itself; `None` while there is no
+/// leader. Any node passes the question on to the leader.
+async fn leads(calls: &LocalCalls, admin: &Admin) -> holm_client::Result<Option<bool>> {
+    Ok(is_leader(&admin.cluster().await?, calls.node()))
+}
+
+fn is_leader(status: &ClusterStatus, own: u64) -> Option<bool> {
+    match (status.leader, status.node) {
+        // A node that waits to join again has no number either, and lists no member.
+        (0, 0) => Some(!status.members.is_empty()),
+        (0, _) => None,
+        (leader, _) => Some(leader == own),
+    }
 }
 
 async fn until_deposed(calls: &LocalCalls, admin: &Admin) {
     // A cluster without a leader may get this one again.
-    while leads(calls, admin).await.unwrap_or(true) {
+    while !matches!(leads(calls, admin).await, Ok(Some(false))) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -217,5 +225,21 @@ fn tell(set: &Set) {
     if set.kind != Kind::Log {
         let (rows, bytes, moment) = (set.rows(), set.bytes(), time::show(set.through));
         info!(event = "backup", kind = ?set.kind, rows, bytes, moment, "a backup was made");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_by_itself_leads_and_a_node_that_waits_to_join_does_not() {
+        let leads = |leader, node, members| {
+            let members = vec![Default::default(); members];
+            is_leader(&ClusterStatus { leader, node, members, ..Default::default() }, 2)
+        };
+        assert_eq!([leads(0, 0, 1), leads(2, 2, 3)], [Some(true); 2]);
+        assert_eq!([leads(0, 0, 0), leads(1, 1, 3)], [Some(false); 2]);
+        assert_eq!(leads(0, 2, 3), None, "an election may have the same winner");
     }
 }
