@@ -75,7 +75,7 @@ struct Known {
     was_spared: bool,
 }
 
-/// Reads from the shards that the renewal of a lease needs, and from those of its first and its last
+/// Reads from the shards that the renewal of a lease needs, and from those of its first and last
 /// key. To read all keys of a large lease would take longer than [`READ_TIME`].
 async fn read_rows(store: &Store, id: i64) -> Result<()> {
     let now = store.db.snapshot().await?;

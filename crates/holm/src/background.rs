@@ -238,7 +238,7 @@ mod tests {
     use super::*;
     use crate::{Environment, Options};
 
-    /// It slept on, and a watch did not get the end of a later lifetime until somebody read.
+    /// It slept on, and a watch did not get the end of a later lifetime until the next read.
     #[test]
     fn a_reader_that_ends_lifetimes_tells_their_thread_of_the_next_one() {
         let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));

@@ -288,8 +288,8 @@ impl Salvage {
                 {
                     plan.doubts.push(format!(
                         "whether a segment of the log is lost: the tables end at timestamp \
-                         {in_tables}, and the log begins at {first}; commits in between are missing \
-                         if there were any"
+                         {in_tables}, and the log begins at {first}; commits in between are \
+                         missing if there were any"
                     ));
                 }
                 plan.losses.push(format!(

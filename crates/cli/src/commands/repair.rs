@@ -80,7 +80,7 @@ fn marks_in(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(marks.filter(|mark| mark.exists()).collect())
 }
 
-/// Refuses a directory with such a mark. It may open, but its losses were told to nobody.
+/// Refuses a directory with such a mark. It may open, but its losses were never reported.
 pub(super) fn check_has_ended(directory: &Path) -> Result {
     // The opening reports a directory that cannot be read.
     let Some(mark) = marks_in(directory).unwrap_or_default().pop() else { return Ok(()) };

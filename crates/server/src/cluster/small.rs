@@ -87,8 +87,8 @@ fn in_order(route: &Route) -> Vec<u64> {
 }
 
 /// Returns true if a past is kept from before a shard that has replaced lost keys, whose number is
-/// the second of that. It has no past, nor have those split off it, and a merge would take that of the
-/// neighbour.
+/// the second of that. It has no past, nor have those split off it, and a merge would take that of
+/// the neighbour.
 fn is_past_needed(shards: &[u64], mut holds: impl Iterator<Item = Timestamp>) -> bool {
     let newest = shards.iter().max().filter(|shard| **shard >= FIRST_REPLACEMENT);
     newest.is_some_and(|second| holds.any(|from| from.wall_ms() / 1000 <= *second))

@@ -170,7 +170,7 @@ impl Gateway {
     }
 
     /// Refuses writes without an anchor under a name that a client library has made, and told with
-    /// `OutcomeUnknown`. They would look for the first attempt in the first shard, and commit again.
+    /// `OutcomeUnknown`. They would look for the first attempt in the first shard, and miss it.
     fn check_is_no_repetition(&self, id: Option<&TxnId>, route: Option<Route>) -> Answered<()> {
         let is_of_client = id.is_some_and(|id| ids::is_of_client(id.home));
         // With a route it comes from a node that has checked it.

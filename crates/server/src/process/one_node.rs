@@ -182,7 +182,9 @@ async fn a_batch_that_was_given_up_in_line_waits_again_when_it_is_repeated() {
     in_two_shards("in-line", Limits::default(), async |world| {
         let holder = world.transaction(Vec::new()).await.id;
         let mut batch = world.transaction(vec![put("a", "1"), put("z", "1")]).await;
+        // As Holm's client sends it.
         batch.id = batch.id.map(|id| TxnId { home: protocol::ids::home_of_client(7), ..id });
+        batch.anchored = true;
         let roll_back = async |id| {
             world.database.clone().rollback(RollbackRequest { id, route: None }).await.unwrap()
         };

@@ -79,8 +79,9 @@ fn a_repair_that_has_only_made_its_copies_hides_no_lost_segment() {
     assert!(engine.flush_next(Timestamp::from_raw(400)).unwrap());
     commit(&engine, 401);
     let damaged = disk.crash(CrashMode::LoseUnsynced);
-    let [_spare, newest] = &segments(&damaged)[..] else { panic!("{:?}", damaged.files()) };
-    damaged.remove(newest).unwrap();
+    // Earlier segments are there, as spares or because their removal was not durable.
+    damaged.remove(&record_of(&damaged, b"key00401").0).unwrap();
+    assert!(!segments(&damaged).is_empty());
     interrupt(&damaged, |disk, has_switched| assert_eq!(open(&disk).is_ok(), has_switched));
 }
 
