@@ -34,23 +34,23 @@ fn interrupt(damaged: &SimDisk, mut check: impl FnMut(SimDisk, bool)) {
 /// It was refused as if its newest segment were lost, and a second repair reported that loss.
 #[test]
 fn a_repair_that_has_switched_the_manifest_leaves_a_whole_database() {
-    for is_cut in [false, true] {
-        let (damaged, mut switched) = (database(), 0);
-        let (segment, at) = record_of(&damaged, b"key00450");
-        if is_cut {
-            let later = segments(&damaged).into_iter().filter(|it| *it > segment);
-            later.for_each(|it| damaged.remove(&it).unwrap());
-            damaged
-                .write_file(&segment, &damaged.read_file(&segment).unwrap()[..at as usize])
-                .unwrap();
-        } else {
-            damaged.flip_bit(&segment, at, 1).unwrap();
-        }
+    let flipped = database();
+    let (segment, at) = record_of(&flipped, b"key00450");
+    flipped.flip_bit(&segment, at, 1).unwrap();
+    // So early that the lengths of the files say little of how far the log may have got.
+    let cut = SimDisk::new();
+    let engine = open(&cut).unwrap();
+    (1..=3).for_each(|number| commit(&engine, number));
+    engine.close().unwrap();
+    let (segment, at) = record_of(&cut, b"key00003");
+    cut.write_file(&segment, &cut.read_file(&segment).unwrap()[..at as usize]).unwrap();
+    for (damaged, kept) in [(flipped, 449), (cut, 2)] {
+        let mut switched = 0;
         interrupt(&damaged, |disk, has_switched| {
             if has_switched {
                 switched += 1;
                 assert_eq!(plan(&shared(&disk), &path(), "a test").unwrap().losses, [""; 0]);
-                assert_eq!(keys_in(&disk), Vec::from_iter(1..=449));
+                assert_eq!(keys_in(&disk), Vec::from_iter(1..=kept));
             }
         });
         assert!(switched > 4, "{switched}");
