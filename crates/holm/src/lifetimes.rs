@@ -328,7 +328,7 @@ impl Inner {
     #[cold]
     fn end_due(&self) {
         if self.clock.hold_ms() >= self.lifetimes.due_ms() && self.end_some().is_some() {
-            // `note` counts on that thread to wake by the time that this call has set.
+            // The background thread does not know the new `next_ms`, and could sleep past it.
             self.lifetimes.signal.work();
         }
     }

@@ -81,7 +81,7 @@ impl Api {
         let put = PutRequest { key: own, value, lease, prev_kv: true, ..PutRequest::default() };
         validate::length(&put)?;
         if caller.is_named() {
-            // The wait tells it when other keys of the queue go.
+            // A caller that waits learns when other keys of the queue are deleted.
             let queue = oldest_of(name);
             self.now(&caller, &[(Right::Read, Span::new(&queue.key, &queue.range_end))]).await?;
         }

@@ -45,7 +45,7 @@ pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits
         let asked = db.clone();
         let Ok(Ok(mergeable)) = blocking(move || asked.mergeable_shards()).await else { continue };
         let holds = db.holds().into_iter().filter(|it| it.is_kept).map(|it| it.from);
-        // That is also what the retention and readers keep.
+        // `oldest_kept` adds the past that the retention and readers keep.
         if is_past_needed(&order, holds.chain([db.oldest_kept()])) {
             continue;
         }

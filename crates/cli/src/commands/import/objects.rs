@@ -76,7 +76,7 @@ impl Objects {
             let record = Err(Fault::Cut(what.to_string()));
             return Ok(is_cut.then(|| Item { line: source.place().line, record }));
         }
-        // Of all that begins so, only a line of a log is not passed over as an array.
+        // `go_to_object` passes over the brackets of arrays, so this is a line of a log.
         if source.ahead().starts_with(b"[") {
             let (line, length) = (source.place().line, read_line(source)?);
             source.advance(length);
