@@ -182,7 +182,10 @@ impl Wal {
                     return Ok(());
                 }
                 let oldest = oldest.clone();
+                // A spare that ends exactly at the start of replay would hide the loss of the next
+                // segment: it looks like a log that has not gone on.
                 if queue.spares.len() < self.options.spares_max
+                    && oldest.end < position
                     && oldest.file_bytes >= self.next_segment_bytes(&queue)
                     && oldest.file_bytes / 2 <= self.affordable_bytes()
                 {

@@ -44,6 +44,15 @@ fn the_loss_of_the_segment_after_a_spare_is_damage() {
     }
 }
 
+#[test]
+fn so_is_the_loss_of_a_segment_that_begins_exactly_at_the_start() {
+    let (disk, _) = with_a_spare(true);
+    let base = read_log(&disk, &folder(), ID, Lsn(0), |_| Ok(())).unwrap().segments[1].base;
+    open(&disk, base).unwrap().0.release_before(base).unwrap();
+    disk.remove(&folder().join(segment_name(2))).unwrap();
+    assert_matches!(open(&disk, base).map(drop), Err(Error::Damaged { .. }));
+}
+
 /// The opening removed tables that had the commits of that segment, and only then refused the log.
 #[test]
 fn the_check_before_tables_are_removed_finds_a_lost_newest_segment() {
