@@ -32,6 +32,8 @@ pub struct Database {
     pub(crate) target: Target,
     #[cfg(feature = "embedded")]
     pub(crate) precedence: crate::embedded::Precedence,
+    #[cfg(feature = "embedded")]
+    hold_changes: crate::embedded::InOrder,
 }
 
 #[derive(Clone)]
@@ -89,6 +91,8 @@ impl Database {
             target,
             #[cfg(feature = "embedded")]
             precedence: Default::default(),
+            #[cfg(feature = "embedded")]
+            hold_changes: Default::default(),
         }
     }
 
@@ -516,7 +520,7 @@ impl Database {
             #[cfg(feature = "embedded")]
             Target::Embedded(db) => {
                 let (db, name) = (db.clone(), name.to_string());
-                run_blocking(move || db.hold(&name, from, lasting)).await
+                self.hold_changes.run(move || db.hold(&name, from, lasting)).await
             }
             #[cfg(feature = "remote")]
             Target::Remote(remote) => remote.hold(name, from, lasting, false).await,
@@ -539,7 +543,7 @@ impl Database {
             #[cfg(feature = "embedded")]
             Target::Embedded(db) => {
                 let (db, name) = (db.clone(), name.to_string());
-                run_blocking(move || db.hold_forward(None, &name, from, lasting)).await
+                self.hold_changes.run(move || db.hold_forward(None, &name, from, lasting)).await
             }
             #[cfg(feature = "remote")]
             Target::Remote(remote) => remote.hold(name, from, lasting, true).await,
@@ -556,7 +560,7 @@ impl Database {
             #[cfg(feature = "embedded")]
             Target::Embedded(db) => {
                 let (db, name) = (db.clone(), name.to_string());
-                run_blocking(move || db.release_hold(&name)).await
+                self.hold_changes.run(move || db.release_hold(&name)).await
             }
             #[cfg(feature = "remote")]
             Target::Remote(remote) => remote.release_hold(name).await,

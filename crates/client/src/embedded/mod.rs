@@ -8,6 +8,7 @@
 //! ```
 
 pub(crate) mod batch;
+mod in_order;
 mod precedence;
 pub(crate) mod scan;
 
@@ -26,6 +27,7 @@ use crate::keyspace::Keyspace;
 use crate::scan::Row;
 use crate::transaction::Settings;
 
+pub(crate) use in_order::InOrder;
 pub(crate) use precedence::Precedence;
 use scan::NextPage;
 
