@@ -329,16 +329,21 @@ impl Db {
         // The file in a node's directory is from before the cluster, and does not count.
         let of_node = (!self.inner.owns_engine).then_some(crate::options::RETENTION_DEFAULT);
         let retention = self.inner.options.retention_to_store().or(of_node);
-        self.inner.shard.checkpoint(directory, new_id, retention).map_err(|error| {
-            match error.as_storage() {
-                Some(storage::Error::NotADatabase { what, .. }) => {
-                    let directory = directory.display();
-                    let hint = "name a directory that is empty or not there";
-                    Error::Invalid(format!("{directory}: {what}: {hint}"))
-                }
-                _ => error,
-            }
-        })
+        let made = self.inner.shard.checkpoint(directory, new_id, retention);
+        made.map_err(|error| checkpoint_error(error, directory))
+    }
+
+    /// As [`Db::checkpoint`], for the rows of another database: a watch of that one cannot go on in
+    /// the copy from before `until`.
+    ///
+    /// # Errors
+    /// As [`Db::checkpoint`].
+    #[doc(hidden)]
+    pub fn checkpoint_as_filled(&self, directory: &Path, until: Timestamp) -> Result<Checkpoint> {
+        let (shard, new_id) = (&self.inner.shard, random_id(self.inner.next_seed()));
+        shard.flush()?;
+        let made = shard.engine().checkpoint_as_filled(directory, new_id, until);
+        made.map_err(|error| checkpoint_error(error.into(), directory))
     }
 
     /// Returns the database's directory.
@@ -579,6 +584,17 @@ impl Db {
 
     pub(crate) fn of_open(open: Arc<Open>) -> Db {
         Db { inner: open }
+    }
+}
+
+/// Says what to do if the directory of a checkpoint is not empty.
+fn checkpoint_error(error: Error, directory: &Path) -> Error {
+    match error.as_storage() {
+        Some(storage::Error::NotADatabase { what, .. }) => {
+            let hint = "name a directory that is empty or not there";
+            Error::Invalid(format!("{}: {what}: {hint}", directory.display()))
+        }
+        _ => error,
     }
 }
 

@@ -107,6 +107,11 @@ impl History {
         .switch()
     }
 
+    /// Returns the history of a database that was filled with another one's rows up to a timestamp.
+    pub(crate) fn filled(until: Timestamp) -> History {
+        History { branches: vec![Gap { after: Timestamp::ZERO, until }] }
+    }
+
     /// Returns the first timestamp of the newest branch; zero if there is none.
     pub(crate) fn resumed(&self) -> Timestamp {
         self.branches.last().map_or(Timestamp::ZERO, |branch| branch.until)
@@ -197,8 +202,7 @@ pub(crate) fn mark_cut(
 /// # Errors
 /// The system's errors.
 pub fn mark_filled(disk: &dyn Disk, folder: &Path, until: Timestamp) -> Result<()> {
-    let branches = vec![Gap { after: Timestamp::ZERO, until }];
-    History { branches }.write_copied(disk, folder)
+    History::filled(until).write_copied(disk, folder)
 }
 
 fn decode(bytes: &[u8]) -> Option<(History, FileIdentity)> {

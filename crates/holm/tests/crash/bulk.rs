@@ -262,6 +262,31 @@ fn a_checkpoint_that_is_stopped_anywhere_is_whole_or_no_database() {
     }
 }
 
+/// The mark was written afterwards, so a crash left a copy in which old watches went on.
+#[test]
+fn the_copy_of_another_database_never_opens_without_its_mark() {
+    for stop in 0.. {
+        let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+        let db = open(&disk, &clock, &tiny()).unwrap();
+        let rows = db.keyspace("rows").unwrap();
+        let first = db.put(&rows, "a", "1").unwrap();
+        db.put(&rows, "b", "1").unwrap();
+        disk.stop_at(disk.operations() + stop);
+        let made = db.checkpoint_as_filled(Path::new("copy"), first);
+        match open_at(&disk.crash(CrashMode::KeepUnsynced), &clock, "copy") {
+            Ok(copy) => {
+                let watch =
+                    copy.watch(&copy.keyspace("rows").unwrap(), .., WatchFrom::After(first));
+                assert_matches!(watch.map(drop), Err(Error::TooOld { .. }), "stopped at {stop}");
+            }
+            Err(error) => assert!(made.is_err(), "stopped at {stop}: {error}"),
+        }
+        if made.is_ok() {
+            return assert!(stop > 10);
+        }
+    }
+}
+
 /// Other transactions commit while a load writes its tables; only the last step keeps them waiting.
 #[test]
 fn others_commit_while_a_load_is_written() {

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Gap;
+use base::{Gap, Timestamp};
 use env::{Disk, OpenMode};
 
 use super::Engine;
@@ -60,6 +60,31 @@ impl Engine {
         gap: Gap,
         retention: Option<Duration>,
     ) -> Result<Checkpoint> {
+        self.make_checkpoint(target, new_id, retention, |_| self.history.with(gap))
+    }
+
+    /// As [`Engine::checkpoint`], of a database that was filled with the rows of another one. The
+    /// checkpoint shares no moment with that one: none before `until`, and none of its own rows.
+    ///
+    /// # Errors
+    /// As [`Engine::checkpoint`].
+    pub fn checkpoint_as_filled(
+        &self,
+        target: &Path,
+        new_id: [u8; 16],
+        until: Timestamp,
+    ) -> Result<Checkpoint> {
+        self.make_checkpoint(target, new_id, None, |last| History::filled(until.max(last)))
+    }
+
+    /// `history` is given the timestamp of the checkpoint.
+    fn make_checkpoint(
+        &self,
+        target: &Path,
+        new_id: [u8; 16],
+        retention: Option<Duration>,
+        history: impl FnOnce(Timestamp) -> History,
+    ) -> Result<Checkpoint> {
         self.check_writable()?;
         let (state, version) = {
             let manifest = lock(&self.manifest);
@@ -73,7 +98,7 @@ impl Engine {
             &disk,
             &self.directory,
             target,
-            (&state, &self.history.with(gap), retention),
+            (&state, &history(state.checkpoint_ts), retention),
             DatabaseId(new_id),
             &mut made,
         );

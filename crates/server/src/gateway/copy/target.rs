@@ -97,10 +97,8 @@ pub(super) fn copy(
             })?,
             Part::End => {
                 end(target.take())?;
-                let made = db.checkpoint(directory)?;
                 // After an election the cluster's timestamps are ahead of the clock.
-                let until = made.timestamp.max(ts.next());
-                return holm::mark_filled(directory, until).map(|()| made);
+                return db.checkpoint_as_filled(directory, ts.next());
             }
         }
     }
