@@ -161,7 +161,22 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn status(&self) -> Result<ServerStatus> {
-        let call = || async { self.any_server().await.status(v1::StatusRequest {}).await };
+        Ok(self.status_with_notices().await?.0)
+    }
+
+    /// As [`Admin::status`], with sentences that an operator should read although they are no
+    /// problems: for example, that the server's clock was set.
+    ///
+    /// # Errors
+    /// Network errors.
+    pub async fn status_with_notices(&self) -> Result<(ServerStatus, Vec<String>)> {
+        let call = || async {
+            let answer = self.any_server().await.status(v1::StatusRequest {}).await?;
+            let notices = answer.metadata().get_all_bin(protocol::NOTICE).into_iter();
+            let notices = notices.filter_map(|notice| notice.to_bytes().ok());
+            let notices = notices.map(|it| String::from_utf8_lossy(&it).into_owned()).collect();
+            Ok(answer.map(|status| (status, notices)))
+        };
         // A cluster without a majority is to be reported soon.
         let may_pass = |it: &Meaning| is_elsewhere(it) || matches!(it, Meaning::Proxied(_));
         self.ask(call, |failure, passed| may_pass(failure) && passed < PROBE_TIMEOUT).await

@@ -39,6 +39,10 @@ pub const LEADER: &str = "holm-leader";
 /// The header of an answer with the [`v1::LedShard`] that has given it, if another node leads that.
 pub const SHARD: &str = "holm-shard-bin";
 
+/// Response header of `Status`, once for each notice: a sentence in UTF-8 that an operator should
+/// read, though the server is well. The message has only problems, which fail health checks.
+pub const NOTICE: &str = "holm-notice-bin";
+
 /// Request header with the id of the database that the call is meant for, as 32 hexadecimal digits.
 /// The server of another database refuses the call with [`OTHER_DATABASE`].
 pub const DATABASE: &str = "holm-database";

@@ -174,6 +174,7 @@ impl Console {
         let now = std::time::Instant::now();
         let known = Known {
             checks: self.health.checks(now),
+            notices: calls.upgrade().map(|calls| calls.notices()).unwrap_or_default(),
             node: calls.upgrade().and_then(|calls| calls.node()),
             uptime: self.telemetry.metrics.begun.elapsed(),
             history: self.telemetry.metrics.history(),

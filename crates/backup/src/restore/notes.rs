@@ -191,7 +191,9 @@ pub async fn half_restored(db: &Database) -> Result<Vec<String>> {
 /// Those of the database.
 pub async fn in_part_at(db: &Database, moment: Timestamp) -> Result<Vec<String>> {
     let rows = async {
-        let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
+        // A search by name would count as a failed call in the metrics of most servers.
+        let notes = db.keyspaces().await?.into_iter().find(|keyspace| keyspace.name() == NOTES);
+        let Some(notes) = notes else { return Ok(Vec::new()) };
         db.at(moment).await?.scan(&notes, ..).collect().await
     };
     let rows = match rows.await {

@@ -63,9 +63,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let options = context.target.client_options()?;
     let restores = |status: &ServerStatus| admin.wait(restored_in_part(status, &admin, &options));
     if !args.watch {
-        let status = admin.wait(admin.status())?;
+        let (status, notices) = admin.wait(admin.status_with_notices())?;
         let in_part = restores(&status).unwrap_or_default();
-        show(context, &status, admin.wait(cluster_of(&admin)), &in_part)?;
+        show(context, &status, &notices, admin.wait(cluster_of(&admin)), &in_part)?;
         return if status.problems.is_empty() { Ok(()) } else { Err(Failure::Silent) };
     }
     let (mut answered, mut in_part) = (Instant::now(), Vec::new());
@@ -76,13 +76,13 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             context.output.bytes(CLEAR.as_bytes())?;
         }
         match status {
-            Ok(status) => {
+            Ok((status, notices)) => {
                 answered = Instant::now();
                 if restores_due <= answered {
                     in_part = restores(&status).unwrap_or(in_part);
                     restores_due = answered + RESTORES_EVERY;
                 }
-                show(context, &status, admin.wait(cluster_of(&admin)), &in_part)?;
+                show(context, &status, &notices, admin.wait(cluster_of(&admin)), &in_part)?;
             }
             // The server may come back, so watching continues.
             Err(error) => show_silence(context, answered.elapsed(), &error)?,
@@ -92,8 +92,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
 }
 
-async fn status_in_time(admin: &Admin) -> holm::Result<ServerStatus> {
-    timeout(PATIENCE, admin.status()).await.unwrap_or_else(|_| {
+async fn status_in_time(admin: &Admin) -> holm::Result<(ServerStatus, Vec<String>)> {
+    timeout(PATIENCE, admin.status_with_notices()).await.unwrap_or_else(|_| {
         let what = format!("no answer within {} s", PATIENCE.as_secs());
         Err(holm::Error::Unreachable { address: admin.address().to_string(), what })
     })
@@ -139,6 +139,7 @@ fn show_silence(context: &mut Context, since: Duration, error: &holm::Error) -> 
 fn show(
     context: &mut Context,
     status: &ServerStatus,
+    notices: &[String],
     cluster: Option<ClusterStatus>,
     in_part: &[String],
 ) -> Result {
@@ -149,6 +150,9 @@ fn show(
         }
         if !in_part.is_empty() {
             object["restored_in_part"] = in_part.into();
+        }
+        if !notices.is_empty() {
+            object["notices"] = notices.into();
         }
         return context.output.json(&object);
     }
@@ -163,6 +167,9 @@ fn show(
     context.output.line(&format!("{db}: {state}, {health}; holm {version}, up {up}"))?;
     for name in in_part {
         context.output.line(&format!("  {}", restore::half_restored(name)))?;
+    }
+    for notice in notices {
+        context.output.line(&format!("  {notice}"))?;
     }
     if let Some(cluster) = cluster {
         context.output.line(&format!("\nCluster\n  {}", cluster::headline(&cluster)))?;

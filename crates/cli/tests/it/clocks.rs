@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holm_client::{Batch, Database, Keyspace, Outcome, TxnId, WatchFrom};
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
-use crate::cluster::{LOOK_EVERY, PATIENCE, can_lose, node, until};
+use crate::cluster::{LOOK_EVERY, PATIENCE, can_lose, node, until, until_true};
 use crate::served::Served;
 use crate::sharded::{spread, through_each};
 
@@ -192,4 +193,21 @@ async fn call_everything(db: &Database, keys: &Keyspace, client: usize) {
     assert_eq!(db.settle(unused).await.unwrap(), Outcome::Aborted);
     db.hold(&own[0], added, None).await.unwrap();
     assert!(db.release_hold(&own[0]).await.unwrap());
+}
+
+/// It exited with 1 until a restart, so a container whose machine had slept stayed unhealthy.
+#[test]
+fn the_status_tells_of_a_clock_that_was_set_and_succeeds() {
+    let bed = Bed::new();
+    let served = node(&bed, "db", &["--faults"]);
+    let holm = |arguments: &[&str]| bed.ok(&[&["--db", &served.url()], arguments].concat());
+    served.switch_faults(&format!("clock {YEAR_MS}"));
+    until_true("a notice", || holm(&["status"]).contains("clock was set forward"));
+    holm(&["put", "a", "1"]);
+    served.switch_faults("heal");
+    until_true("another", || holm(&["status"]).contains("which was set back"));
+    let status: Value = serde_json::from_str(&holm(&["status", "-o", "json"])).unwrap();
+    assert!(status["notices"][0].is_string() && status["problems"][0].is_null(), "{status}");
+    let (_, metrics) = served.page("/metrics");
+    assert!(!metrics.contains("NotFound"), "the status has looked for a keyspace that is missing");
 }

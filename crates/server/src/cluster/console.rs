@@ -18,6 +18,11 @@ impl ClusterCalls {
         }
     }
 
+    /// Returns the notices of this server's status.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        self.route.service().map(|service| service.notices()).unwrap_or_default()
+    }
+
     /// Returns the state of the cluster; what this node knows itself if none leads.
     pub(crate) async fn ask_members(&self) -> Option<v1::MembersResponse> {
         if let Some(leader) = self.route.leader()

@@ -35,6 +35,7 @@ const BACKUP: &str = "backup.";
 /// What the report is made of.
 pub(super) struct Known {
     pub(super) checks: Vec<Check>,
+    pub(super) notices: Vec<String>,
     /// The number of this node; `None` for a server that is none.
     pub(super) node: Option<u64>,
     pub(super) uptime: Duration,
@@ -308,7 +309,8 @@ fn ages(known: &Known) -> BTreeMap<&'static str, Option<u64>> {
 fn health(known: &Known) -> Health<'_> {
     let mut findings: Vec<_> = known.checks.iter().filter_map(found).collect();
     // The status has the same problems, and some more. A number in a text may have changed since.
-    let problems = known.status.iter().flat_map(|status| &status.value.problems).map(Cow::from);
+    let problems = known.status.iter().flat_map(|status| &status.value.problems);
+    let problems = problems.chain(&known.notices).map(Cow::from);
     // The status has only the commits in the shards that this node leads.
     let blocked = known.transactions.as_ref().and_then(|all| {
         blocked::problem(&all.value, known.now_ms.saturating_sub(all.age.as_millis() as u64))
@@ -552,6 +554,7 @@ mod tests {
         let now = Instant::now();
         Known {
             checks: vec![("disk", Finding::Well)],
+            notices: Vec::new(),
             node: Some(1),
             uptime: Duration::from_secs(100),
             history: Vec::new(),

@@ -224,7 +224,7 @@ async fn a_clock_that_was_set_is_a_finding() {
     assert!(text.ends_with("which was set back"), "{report}");
     assert_eq!(report["health"]["state"], "warning");
     let service = world._running.route().upgrade().unwrap().service().unwrap();
-    let is_told = |what| service.report().problems.iter().any(|it| it.contains(what));
+    let is_told = |what| service.notices().iter().any(|it| it.contains(what));
     clock.set(9 * HOUR_MS);
     assert!(!is_told("clock"));
     clock.set(12 * HOUR_MS);

@@ -8,6 +8,7 @@ use holm::{Db, Error, KeyspaceOptions, Result};
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
 use protocol::v1::admin_server::Admin;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Answered, Call, Needs, Service, find_keyspace, millis};
@@ -26,7 +27,12 @@ impl Admin for Service {
         request: Request<v1::StatusRequest>,
     ) -> Answered<Response<v1::StatusResponse>> {
         let (_, call) = self.enter(Operation::Status, Needs::Old, request)?;
-        call.end(Ok(self.report()))
+        let mut response = call.end(Ok(self.report()))?;
+        for notice in self.notices() {
+            let notice = MetadataValue::from_bytes(notice.as_bytes());
+            response.metadata_mut().append_bin(protocol::NOTICE, notice);
+        }
+        Ok(response)
     }
 
     async fn flush(
@@ -260,12 +266,18 @@ impl Service {
             None => self.sessions.open() as u32,
         };
         self.host.complete(&mut status);
+        status
+    }
+
+    /// Returns what an operator should know of the clock. That is no problem of the server, because
+    /// all calls work: a machine that was suspended would otherwise fail its health check for good.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        let mut notices = Vec::new();
         let ahead = self.db.clock_ahead();
         if ahead >= AHEAD_SHOWN_MIN {
             let ahead = quantity::show(ahead);
             let behind = format!("timestamps are {ahead} ahead of the system's clock");
-            // After the observer, which sets the other problems.
-            status.problems.push(match self.host.node.get() {
+            notices.push(match self.host.node.get() {
                 None => format!("{behind}, which was set back"),
                 Some(_) => format!(
                     "{behind}: a new leader begins up to 3s ahead, which passes by itself; if \
@@ -275,13 +287,13 @@ impl Service {
         }
         let forward = self.db.clock_set_forward();
         if forward >= FORWARD_SHOWN_MIN {
-            status.problems.push(format!(
+            notices.push(format!(
                 "the system's clock was set forward by {}, and holds and lifetimes may last that \
                  much longer: if it is right now, start this server again",
                 quantity::show(Duration::from_secs(forward.as_secs()))
             ));
         }
-        status
+        notices
     }
 }
 
