@@ -123,10 +123,13 @@ impl Backups {
                     &mut told,
                 );
                 let Some(mut follower) = begun.await? else { return Ok(()) };
+                // The changes of the time away have waited long enough.
+                let mut pause = Duration::ZERO;
                 loop {
                     tokio::select! {
+                        biased;
                         () = stop.as_mut() => is_stopping = true,
-                        () = tokio::time::sleep(every) => {}
+                        () = tokio::time::sleep(std::mem::replace(&mut pause, every)) => {}
                         saved = ended(&mut full) => match saved {
                             Ok(set) => {
                                 (follower.full_bytes, follower.changed_bytes) = (set.weight(), 0);

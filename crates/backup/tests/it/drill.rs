@@ -170,6 +170,22 @@ async fn a_log_brings_back_any_moment() {
     }
 }
 
+/// It waited for a whole interval first, so a server that kept restarting saved nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_begins_with_what_was_committed_while_it_was_away() {
+    let mut world = World::new(2).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    let (last, written) = (world.work(5).await, tokio::sync::Notify::new());
+    let told = |set: Result<&holm_backup::Set, &Error>| {
+        assert!(set.unwrap().through >= last);
+        written.notify_one();
+    };
+    let (never, options) = (Duration::MAX, SaveOptions::default());
+    backups.follow(&world.db, never, &options, written.notified(), told).await.unwrap();
+    assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_keyspace_comes_back_beside_the_old_one() {
     let mut world = World::new(3).await;

@@ -12,7 +12,7 @@ use holm_client::Database;
 use serde_json::Value;
 
 use crate::bed::{Bed, HOLM, Said};
-use crate::cluster::{three, wait_for};
+use crate::cluster::{can_lose, node, three, until, until_true, wait_for};
 use crate::served::Served;
 use crate::sharded::{leaders, three_with_shards};
 
@@ -391,11 +391,38 @@ fn a_server_backs_up_itself_wherever_its_advertised_address_leads() {
     for name in ["own", "other"] {
         bed.ok(&["--db", name, "put", "who", name]);
     }
-    let other = crate::cluster::node(&bed, "other", &[]);
+    let other = node(&bed, "other", &[]);
     let settings = ["--advertise", &other.address, "--backup", "target"];
-    crate::cluster::node(&bed, "own", &settings).log_to("backup");
+    node(&bed, "own", &settings).log_to("backup");
     bed.ok(&["--db", "new", "restore", "target"]);
     assert_eq!(bed.ok(&["--db", "new", "get", "who"]).trim(), "own");
+}
+
+#[test]
+fn the_next_leader_goes_on_with_the_backups_of_a_cluster() {
+    let bed = Bed::new();
+    let settings = ["--backup", "target", "--backup-every", "1s"];
+    let mut nodes = vec![node(&bed, "n1", &settings)];
+    let first = nodes[0].address.clone();
+    let joining = [&settings[..], &["--join", &first]].concat();
+    nodes.extend(["n2", "n3"].map(|name| node(&bed, name, &joining)));
+    until(&bed, &nodes[0], can_lose(1));
+    bed.ok(&["--db", &nodes[0].url(), "keyspaces", "create", "default", "--split-at", "m"]);
+    let write_and_restore = |through: &Served, keys: [&str; 2]| {
+        let url = through.url();
+        keys.iter().for_each(|key| _ = bed.ok(&["--db", &url, "put", key, "1"]));
+        let rows = export(&bed, &url, "default");
+        until_true("a backup with these rows", || {
+            bed.sh("rm -rf copy; holm --db copy restore target").status.success()
+                && export(&bed, "copy", "default") == rows
+        });
+    };
+    write_and_restore(&nodes[0], ["a", "x"]);
+    let leader = until(&bed, &nodes[0], can_lose(1))["leader"].clone();
+    let leads = |it: &Served| until(&bed, it, |_| true)["node"] == leader;
+    drop(nodes.remove(nodes.iter().position(leads).unwrap()));
+    write_and_restore(&nodes[0], ["b", "y"]);
+    bed.ok(&["backup", "verify", "target"]);
 }
 
 /// It counted as failed, so a server made a new one every ten seconds.
