@@ -7,8 +7,8 @@
 //!
 //! The same holds after a time without a leader, in which no lease could be renewed: a lease is
 //! over only if its whole time lies in one period of [contact](crate::contact). Nor does the
-//! time count in which a read has waited for a leader. In several shards, contact says nothing of
-//! those with the rows of a lease, so they are read before its end is asked for.
+//! time count in which a read has waited for a leader. In several shards, the rows of a lease are
+//! read before its end is asked for ([`checks`]).
 //!
 //! Reads go on while disks hang, and the renewals that wait may do so at another server. So in a
 //! cluster, leases end only after a commit beside them has been quick.
@@ -16,22 +16,24 @@
 //! Full disks refuse renewals, and take the ends of leases. The server that was refused deletes the
 //! row of [`NO_LEASE`], upon which each lease has its whole time again at all servers.
 
+mod checks;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join3};
-use holm_client::{Result, Scan, Watch, WatchFrom};
+use futures_util::future::join_all;
+use holm_client::{Result, Watch, WatchFrom};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::checks::{Checks, read_rows};
 use crate::contact::{Contact, Period, SLOW_AFTER};
 use crate::feed::is_over;
 use crate::line::HasShards;
 use crate::login::Caller;
 use crate::relay::Relay;
 use crate::row::Lease;
-use crate::span::row_key;
 use crate::store::{Store, read};
 use crate::turn::{Ask, Reply};
 use crate::writer::Writer;
@@ -57,37 +59,42 @@ const TOGETHER_MAX: usize = 512;
 /// The number doubles as long as they take less than this. Leases with many keys take longer.
 const TOGETHER_TIME: Duration = Duration::from_millis(200);
 
-/// Time within which the rows of a lease are read, if their shards have leaders.
-const READ_TIME: Duration = Duration::from_secs(2);
-
 /// Time after which a write beside leases counts as failed, and not as slow.
 const WRITE_TIME: Duration = Duration::from_secs(30);
+
+/// A lease whose time is over, with its number.
+type Due = (i64, Lease);
+
+/// How many leases are handled together.
+struct Pace {
+    together: usize,
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace { together: TOGETHER_MIN }
+    }
+}
+
+impl Pace {
+    /// Takes the time of the last ones.
+    fn adapt(&mut self, time: Duration) {
+        let together = if time < TOGETHER_TIME { 2 * self.together } else { self.together / 2 };
+        self.together = together.clamp(TOGETHER_MIN, TOGETHER_MAX);
+    }
+}
 
 #[derive(Clone, Copy)]
 struct Known {
     lease: Lease,
     until: Instant,
-    /// Its rows could not be read when its time was over.
+    /// When its rows were last read, because its time was over, and whether that has failed.
+    read_at: Option<Instant>,
     was_away: bool,
     /// Nothing could be written then.
     was_stalled: bool,
     /// It has got its time again. Otherwise no lease would end on disks that are always slow.
     was_spared: bool,
-}
-
-/// Reads from the shards that the renewal of a lease needs, and from those of its first and last
-/// key. To read all keys of a large lease would take longer than [`READ_TIME`].
-async fn read_rows(store: &Store, id: i64) -> Result<()> {
-    let now = store.db.snapshot().await?;
-    let keys = || now.scan(&store.attached, typed::prefix(&id)).limit(1);
-    let read_one = async |mut keys: Scan<'_>| {
-        let row = keys.try_next().await?;
-        match row.and_then(|row| typed::decode::<(i64, Vec<u8>)>(row.key()).ok()) {
-            Some((_, key)) => now.get(&store.rows, row_key(&key)).await.map(drop),
-            None => Ok(()),
-        }
-    };
-    try_join3(store.lease(&now, id), read_one(keys()), read_one(keys().reverse())).await.map(drop)
 }
 
 fn time_of(lease: Lease) -> Duration {
@@ -145,8 +152,9 @@ impl Leases {
         match lease {
             Some(lease) => {
                 let until = Instant::now() + time_of(lease);
-                let (was_away, was_stalled, was_spared) = Default::default();
-                known.insert(id, Known { lease, until, was_away, was_stalled, was_spared });
+                let (read_at, was_away, was_stalled, was_spared) = Default::default();
+                known
+                    .insert(id, Known { lease, until, read_at, was_away, was_stalled, was_spared });
             }
             None if id == NO_LEASE => {
                 let now = Instant::now();
@@ -204,7 +212,7 @@ impl Leases {
     }
 
     /// Returns the leases whose whole time has passed in this period, and so much more.
-    fn due(&self, period: Period, more: Duration) -> Vec<(i64, Lease)> {
+    fn due(&self, period: Period, more: Duration) -> Vec<Due> {
         let mut due = Vec::new();
         let mut counted = self.stalled.lock().unwrap_or_else(PoisonError::into_inner);
         let stalled = period.stalled - std::mem::replace(&mut *counted, period.stalled);
@@ -229,32 +237,44 @@ impl Leases {
         while period.changed().await.is_ok() {
             let newest = *period.borrow_and_update();
             let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
+            let read = |id| read_rows(&store, id);
+            if follows && has_shards() {
+                // When the leader does. A little later, it could not tell that a shard was away.
+                let mut checks = Checks::new(&self, self.unread(self.due(newest, Duration::ZERO)));
+                while checks.next(read).await.is_some() {}
+            }
             let mut due = self.due(newest, if follows { self.patience() } else { Duration::ZERO });
             if let Some(&(id, _)) = due.first().filter(|_| (store.is_shared)()) {
                 self.spare_stalled(&mut due, store.write_beside(id)).await;
             }
-            let (mut due, mut together) = (due.into_iter(), TOGETHER_MIN);
-            while due.len() > 0 {
-                let began = Instant::now();
-                let sharded = has_shards().then_some(&store);
-                join_all(due.by_ref().take(together).map(|it| self.end(sharded, &writer, it)))
-                    .await;
-                together =
-                    if began.elapsed() < TOGETHER_TIME { 2 * together } else { together / 2 };
-                together = together.clamp(TOGETHER_MIN, TOGETHER_MAX);
-                // Those were its own.
-                *self.ended_late() = None;
+            let mut pace = Pace::default();
+            if has_shards() {
+                let mut checks = Checks::new(&self, due);
+                while let Some(there) = checks.next(read).await {
+                    self.end_all(&writer, there, &mut pace).await;
+                }
+            } else {
+                self.end_all(&writer, due, &mut pace).await;
             }
         }
     }
 
+    /// Returns those of some leases whose rows were not read since their time is over.
+    fn unread(&self, mut due: Vec<Due>) -> Vec<Due> {
+        let all = self.lock();
+        due.retain(|(id, _)| all.get(id).is_some_and(|known| known.read_at < Some(known.until)));
+        due
+    }
+
+    /// Returns true unless the watch has told of the end or a renewal of a lease, or it has its
+    /// time again.
+    fn is_due(&self, (id, lease): Due) -> bool {
+        self.lock().get(&id).is_some_and(|it| it.lease == lease && it.until <= Instant::now())
+    }
+
     /// Takes those leases out of `due` whose renewals may wait, as a `write` shows. They have their
     /// whole time again once one succeeds.
-    async fn spare_stalled(
-        &self,
-        due: &mut Vec<(i64, Lease)>,
-        write: impl Future<Output = Result<()>>,
-    ) {
+    async fn spare_stalled(&self, due: &mut Vec<Due>, write: impl Future<Output = Result<()>>) {
         let began = Instant::now();
         let is_written = matches!(tokio::time::timeout(WRITE_TIME, write).await, Ok(Ok(())));
         let (now, mut all) = (Instant::now(), self.lock());
@@ -269,34 +289,25 @@ impl Leases {
         due.retain(|(id, _)| is_written && all.get(id).is_some_and(|known| known.until <= now));
     }
 
-    /// Returns true if a lease that is due could have been renewed, by a `read` of its rows. If
-    /// not, it has its whole time again once they can be read.
-    async fn was_there(&self, id: i64, read: impl Future<Output = Result<()>>) -> bool {
-        let is_there = matches!(tokio::time::timeout(READ_TIME, read).await, Ok(Ok(())));
-        let mut all = self.lock();
-        let Some(known) = all.get_mut(&id) else { return false };
-        let was_away = std::mem::replace(&mut known.was_away, !is_there);
-        if is_there && was_away {
-            known.until = Instant::now() + time_of(known.lease);
+    async fn end_all(&self, writer: &Writer, due: Vec<Due>, pace: &mut Pace) {
+        let mut due = due.into_iter();
+        while due.len() > 0 {
+            let began = Instant::now();
+            join_all(due.by_ref().take(pace.together).map(|it| self.end(writer, it))).await;
+            pace.adapt(began.elapsed());
+            // Those were its own.
+            *self.ended_late() = None;
         }
-        is_there && !was_away
     }
 
-    async fn end(&self, sharded: Option<&Store>, writer: &Writer, (id, lease): (i64, Lease)) {
-        // The watch may tell of its end or its renewal, while those before it end, and this one.
-        let is_as_known = || self.lock().get(&id).is_some_and(|known| known.lease == lease);
-        if !is_as_known() {
-            return;
-        }
-        // Its end would also hold up all writes.
-        if let Some(store) = sharded
-            && !self.was_there(id, read_rows(store, id)).await
-        {
+    async fn end(&self, writer: &Writer, (id, lease): Due) {
+        if !self.is_due((id, lease)) {
             return;
         }
         let expire = Ask::Expire { id, renewals: lease.renewals };
         let Ok(Reply::Lease(_, left)) = writer.ask(Caller::Server, expire).await else { return };
-        if is_as_known() {
+        // The watch may have told of its end or its renewal meanwhile.
+        if self.lock().get(&id).is_some_and(|known| known.lease == lease) {
             self.set(id, left);
         }
     }
@@ -436,27 +447,6 @@ mod tests {
         let mut period = Contact::start(read).period();
         period.wait_for(|period| !leases.due(*period, Duration::ZERO).is_empty()).await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 12);
-    }
-
-    /// It ended as soon as that shard was back.
-    #[tokio::test(start_paused = true)]
-    async fn a_lease_has_its_whole_time_again_after_a_shard_with_its_rows_was_away() {
-        for (back, expected) in [(0, 10), (25, 35)] {
-            let (start, leases) = (Instant::now(), Leases::default());
-            leases.set(1, Some(Lease::new(10)));
-            let mut period = Contact::start(|| std::future::ready(Some(Renewals::Here))).period();
-            let read = async || {
-                tokio::time::sleep_until(start + Duration::from_secs(back)).await;
-                Ok(())
-            };
-            loop {
-                period.wait_for(|it| !leases.due(*it, Duration::ZERO).is_empty()).await.unwrap();
-                if leases.was_there(1, read()).await {
-                    break;
-                }
-            }
-            assert_eq!(start.elapsed().as_secs(), expected);
-        }
     }
 
     /// An imported lease could end a moment after the first write, although it had just been
