@@ -147,6 +147,10 @@ pub async fn import(
     match source {
         Source::File(path) => {
             target.look(false).await?;
+            // That of an etcd without data is no obstacle, and must not be continued over these rows.
+            if let Some(origin) = origin {
+                target.break_with(origin).await?;
+            }
             file::import(path, &mut target).await
         }
         Source::Server(remote) => server::import(remote, &mut target, origin).await,

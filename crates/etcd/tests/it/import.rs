@@ -379,6 +379,22 @@ async fn an_import_of_changes_that_fails_is_followed_by_a_whole_one() {
     assert!(!target.import(&source).await.unwrap().is_continued);
 }
 
+/// The import from the server counted as continued, so the rows of the file stayed.
+#[tokio::test(flavor = "multi_thread")]
+async fn so_is_that_of_a_file_after_an_import_from_a_server_without_data() {
+    let (empty, other, target) =
+        (Server::start().await, Server::start().await, Target::new().await);
+    target.import(&from(&empty)).await.unwrap();
+    fill(&other).await;
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(&other.snapshot().await).unwrap();
+    let (source, mut stop) = (Source::File(file.path().to_path_buf()), |_| panic!("interrupted"));
+    assert!(AssertUnwindSafe(import(&target.db, &source, &mut stop)).catch_unwind().await.is_err());
+    put(&empty, "only", "1", 0).await;
+    target.import(&from(&empty)).await.unwrap();
+    assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&empty).await));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_when_an_import_brings_no_higher_revision() {
     for new in [1, 3] {
