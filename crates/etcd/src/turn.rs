@@ -17,7 +17,7 @@ mod leases;
 mod overwrites;
 mod ranges;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -210,6 +210,8 @@ pub(crate) struct Turn<'t, A> {
     changed: HashSet<Vec<u8>>,
     changing: Vec<Vec<u8>>,
     deleted: Vec<Deleted>,
+    /// The keys that the current request has put where none was, and the order of that change.
+    put_anew: HashMap<Vec<u8>, i64>,
     deletions: Vec<Deletion>,
     overwrites: Overwrites,
     /// Bytes of the answers to ranges. Requests for the same one have a copy each.
@@ -233,6 +235,7 @@ impl<'t, A: Access> Turn<'t, A> {
             changed: HashSet::new(),
             changing: Vec::new(),
             deleted: Vec::new(),
+            put_anew: HashMap::new(),
             deletions: Vec::new(),
             overwrites: Overwrites::new((store.allows_overwrites)()),
             range_bytes: 0,
@@ -260,6 +263,7 @@ impl<'t, A: Access> Turn<'t, A> {
             Ok(()) => self.carry_out(&asked.ask).await,
             Err(stop) => Err(stop),
         };
+        self.drop_undone_deletions();
         let repeated = self.changing.iter().filter(|key| self.changed.contains(*key)).count();
         let is_again = repeated > self.overwrites.rows.len() - overwritten
             || self.deleted.len() > DELETED_MAX && !self.changed.is_empty();
@@ -289,6 +293,16 @@ impl<'t, A: Access> Turn<'t, A> {
         self.is_partial = false;
         self.changing.clear();
         reply
+    }
+
+    /// Forgets the deletions of keys that the current request has put afterwards: a key has one
+    /// change in a revision, the last one.
+    fn drop_undone_deletions(&mut self) {
+        let (put, revision) = (std::mem::take(&mut self.put_anew), self.head.revision + 1);
+        if !put.is_empty() {
+            let is_undone = |it: &Deleted| put.get(&it.key).is_some_and(|order| *order > it.order);
+            self.deleted.retain(|it| it.revision != revision || !is_undone(it));
+        }
     }
 
     /// Returns true if a request may write a key that was changed already.
@@ -460,9 +474,8 @@ impl<'t, A: Access> Turn<'t, A> {
             return Err(refusal::LEASE_NOT_FOUND.into());
         }
         let revision = self.head.revision + 1;
-        if old.is_none() && !self.changing.is_empty() {
-            // A key has one change in a revision: the last one.
-            self.deleted.retain(|it| it.revision != revision || it.key != request.key);
+        if old.is_none() && self.deleted.last().is_some_and(|it| it.revision == revision) {
+            self.put_anew.insert(request.key.clone(), self.changing.len() as i64);
         }
         let earlier =
             kept.filter(|old| old.modified < revision && self.changed.contains(&request.key));

@@ -1,7 +1,9 @@
 //! Checks of requests that need no data.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Bound;
 
+use base::range::successor;
 use prost::Message;
 use tonic::Status;
 
@@ -10,7 +12,6 @@ use crate::proto::etcdserverpb::{
     range_request, request_op,
 };
 use crate::refusal;
-use crate::span::Span;
 
 /// Operations of a transaction, at most, in each of its lists.
 const OPERATIONS_MAX: usize = 128;
@@ -82,14 +83,31 @@ fn operations(request: &TxnRequest, most: usize) -> Checked {
 #[derive(Default)]
 struct Written {
     puts: HashSet<Vec<u8>>,
-    deleted: Vec<Span>,
+    /// The ends of ranges that lie apart, by their starts. Nested lists can have thousands.
+    deleted: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Written {
     fn put(&mut self, key: &[u8]) -> Checked {
-        let is_again =
-            self.deleted.iter().any(|span| span.contains(key)) || !self.puts.insert(key.to_vec());
-        refuse_if(is_again, refusal::DUPLICATE_KEY)
+        let is_deleted = self.last_deleted_from(key).is_some_and(|(_, end)| key < &end[..]);
+        refuse_if(is_deleted || !self.puts.insert(key.to_vec()), refusal::DUPLICATE_KEY)
+    }
+
+    fn delete(&mut self, (mut start, mut end): (Vec<u8>, Vec<u8>)) {
+        if start >= end {
+            return;
+        }
+        while let Some((from, to)) = self.last_deleted_from(&end).filter(|(_, to)| **to >= start) {
+            let (from, to) = (from.clone(), to.clone());
+            self.deleted.remove(&from);
+            (start, end) = (start.min(from), end.max(to));
+        }
+        self.deleted.insert(start, end);
+    }
+
+    /// Returns the last deleted range that begins at or before a key.
+    fn last_deleted_from(&self, key: &[u8]) -> Option<(&Vec<u8>, &Vec<u8>)> {
+        self.deleted.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
     }
 }
 
@@ -103,7 +121,11 @@ fn written(operations: &[RequestOp]) -> Result<Written, Status> {
         if let RequestDeleteRange(delete) = request
             && delete.range_end != [0]
         {
-            all.deleted.push(Span::new(&delete.key, &delete.range_end));
+            let end = match &delete.range_end[..] {
+                [] => successor(&delete.key).to_vec(),
+                end => end.to_vec(),
+            };
+            all.delete((delete.key.clone(), end));
         }
     }
     for request in requests() {
@@ -113,8 +135,7 @@ fn written(operations: &[RequestOp]) -> Result<Written, Status> {
         then.puts.iter().try_for_each(|key| all.put(key))?;
         let others = otherwise.puts.iter().filter(|key| !then.puts.contains(*key));
         others.into_iter().try_for_each(|key| all.put(key))?;
-        all.deleted.extend(then.deleted);
-        all.deleted.extend(otherwise.deleted);
+        then.deleted.into_iter().chain(otherwise.deleted).for_each(|range| all.delete(range));
     }
     for request in requests() {
         if let RequestPut(put) = request {
@@ -122,4 +143,24 @@ fn written(operations: &[RequestOp]) -> Result<Written, Status> {
         }
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_put_is_refused_exactly_in_the_deleted_ranges() {
+        let ranges = Vec::from_iter((0..5).flat_map(|start| (0..5).map(move |end| start..end)));
+        let count = ranges.len();
+        for number in 0..count.pow(3) {
+            let deleted = [1, count, count * count].map(|step| &ranges[number / step % count]);
+            let mut written = Written::default();
+            deleted.iter().for_each(|range| written.delete((vec![range.start], vec![range.end])));
+            for key in 0..5 {
+                let is_deleted = deleted.iter().any(|range| range.contains(&key));
+                assert_eq!(written.put(&[key]).is_err(), is_deleted, "{key} in {deleted:?}");
+            }
+        }
+    }
 }
