@@ -138,12 +138,13 @@ impl Db {
         self.inner().time.store(now.wall_ms().saturating_sub(passed_ms), Ordering::Relaxed);
     }
 
-    /// Returns a number for a new shard: above all earlier ones, and above `lowest`. If it
-    /// `may_merge`, it is among the [`Db::mergeable_shards`].
+    /// Returns the first of consecutive numbers for new shards: above all earlier ones, and above
+    /// `lowest`. There is one for each of `may_merge`, which says whether it is among the
+    /// [`Db::mergeable_shards`].
     ///
     /// # Errors
     /// As [`crate::Transaction::commit`].
-    pub fn new_shard(&self, lowest: u64, may_merge: bool) -> Result<u64> {
+    pub fn new_shards(&self, lowest: u64, may_merge: &[bool]) -> Result<u64> {
         let key = [HOLD_PREFIX, NUMBER].concat();
         self.transact(|txn| {
             let last = match txn.get(&catalogue(), &key)? {
@@ -152,12 +153,14 @@ impl Db {
                     Error::Invalid("the catalogue entry with the highest shard is torn".into())
                 })?),
             };
-            let number = last.max(lowest) + 1;
-            txn.put(&catalogue(), &key, number.to_be_bytes())?;
-            if may_merge {
-                txn.put(&catalogue(), mergeable_key(number), [])?;
+            let first = last.max(lowest) + 1;
+            for (may_merge, number) in may_merge.iter().zip(first..) {
+                txn.put(&catalogue(), &key, number.to_be_bytes())?;
+                if *may_merge {
+                    txn.put(&catalogue(), mergeable_key(number), [])?;
+                }
             }
-            Ok(number)
+            Ok(first)
         })
     }
 

@@ -52,6 +52,7 @@ pub(crate) struct Route {
     changes: watch::Sender<()>,
     /// The plan of a recovery whose hold this node is about to set; 0 if none.
     pub(crate) noted_plan: AtomicU64,
+    pub(crate) shard_numbers: crate::cluster::Numbers,
 }
 
 /// The place where the database is served.
@@ -145,6 +146,7 @@ impl Route {
             now: ArcSwap::from_pointee(served),
             changes: watch::Sender::new(()),
             noted_plan: AtomicU64::new(0),
+            shard_numbers: Default::default(),
         }
     }
 
@@ -186,6 +188,18 @@ impl Route {
         let mut gone = before.services();
         gone.retain(|service| !kept.contains(&Arc::as_ptr(service)));
         gone
+    }
+
+    /// Looks for something after each change of the route, for a limited time.
+    pub(crate) async fn until<T>(
+        &self,
+        at_most: Duration,
+        look: impl Fn() -> Option<T>,
+    ) -> Option<T> {
+        let mut changes = self.changes.subscribe();
+        let found = async { while look().is_none() && changes.changed().await.is_ok() {} };
+        _ = tokio::time::timeout(at_most, found).await;
+        look()
     }
 
     /// Forwards a call to the leader; waits for one during an election.

@@ -50,8 +50,8 @@ fn keyspaces_made_at_the_same_time_and_after_a_restart_have_numbers_of_their_own
 fn shards_that_may_be_merged_are_known_after_a_restart_and_are_no_keyspaces() {
     let place = Place::simulated();
     let db = place.open(options());
-    let numbers = [true, false, true, true].map(|may_merge| db.new_shard(2, may_merge).unwrap());
-    assert_eq!(numbers, [3, 4, 5, 6]);
+    let numbers = [[true, false], [true, true]].map(|it| db.new_shards(2, &it).unwrap());
+    assert_eq!(numbers, [3, 5]);
     db.forget_shards(&[5]).unwrap();
     db.close().unwrap();
     let db = place.open(options());

@@ -21,16 +21,15 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use transaction::check::check_key_bytes;
 
+use super::numbers::NoNumber;
 use crate::gateway::At;
 use crate::route::{Leader, Route, Served, no_leader};
 
 /// Time limit for a split.
 const SPLIT_TIME: Duration = Duration::from_secs(10);
 
-/// For how long this node waits to hear of a shard that another one has split off, and how often it
-/// looks.
+/// For how long this node waits to hear of a shard that another one has split off.
 const NEWS_TIME: Duration = Duration::from_secs(1);
-const NEWS_AGAIN: Duration = Duration::from_millis(2);
 
 /// Pause before the next leader of a shard is asked to split it.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -154,14 +153,13 @@ pub(super) async fn split(
     let shard = loop {
         let now = route.service().map_or_else(|| db.clone(), |service| service.db.clone());
         let may_lead = || route.leader().is_none() && Instant::now() < until;
-        let (asked, known) = (now.clone(), highest(route));
-        match blocking(move || asked.new_shard(known, request.may_merge)).await? {
+        match route.shard_numbers.next(now, || highest(route), request.may_merge).await {
             Ok(shard) => break shard,
-            Err(_) if now.has_moved() && may_lead() => tokio::time::sleep(AGAIN).await,
-            Err(_) if now.has_moved() => {
+            Err(NoNumber::Moved) if may_lead() => tokio::time::sleep(AGAIN).await,
+            Err(NoNumber::Moved) => {
                 return Err(no_leader("another node leads the first shard now: ask again".into()));
             }
-            Err(error) => return Err(to_status(&error)),
+            Err(NoNumber::Failed(error)) => return Err(to_status(&error)),
         }
     };
     let request = v1::SplitRequest { shard, ..request };
@@ -173,7 +171,7 @@ pub(super) async fn split(
             Err(refusal) if request.may_merge => return Err(refusal),
             Err(refusal) => {
                 // Another call may just have split there.
-                let shard = await_news(NEWS_TIME, || beginning_at(route, &at)).await;
+                let shard = route.until(NEWS_TIME, || beginning_at(route, &at)).await;
                 let shard = shard.ok_or(refusal)?;
                 let db = first_shard(route, node, until).await.unwrap_or(db);
                 return blocking(move || keep_apart(&db, shard)).await?.map(|()| shard);
@@ -188,7 +186,7 @@ pub(super) async fn split(
     // The caller may list the shards next. One that may be merged can be gone before it is seen.
     let left = until.saturating_duration_since(Instant::now());
     let at_most = if request.may_merge { NEWS_TIME } else { left.max(NEWS_TIME) };
-    await_news(at_most, || has(route, shard).then_some(())).await;
+    route.until(at_most, || has(route, shard).then_some(())).await;
     Ok(shard)
 }
 
@@ -196,15 +194,6 @@ pub(super) async fn split(
 pub(super) fn wrong_number(shard: u64) -> Status {
     let what = format!("the new shard cannot have the number {shard}: leave `shard` out");
     to_status(&Error::Invalid(what))
-}
-
-/// Looks for something until this node would have heard of it.
-async fn await_news<T>(at_most: Duration, look: impl Fn() -> Option<T>) -> Option<T> {
-    let until = Instant::now() + at_most;
-    while look().is_none() && Instant::now() < until {
-        tokio::time::sleep(NEWS_AGAIN).await;
-    }
-    look()
 }
 
 /// Returns the first shard, if this node leads it. Its own split ends its log, and the leader opens

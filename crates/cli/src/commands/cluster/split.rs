@@ -16,8 +16,12 @@ use serde_json::json;
 use super::super::Context;
 use crate::exit::{Failure, Result};
 
-/// Maximum number of splits under way. So many keys are taken one by one, in their order.
-const AT_ONCE: usize = 128;
+/// So many keys are taken one by one, in their order.
+const IN_ORDER_MAX: usize = 128;
+
+/// Maximum number of splits under way. Each group of them waits for a new list of all shards, which
+/// takes longer the more there are.
+const AT_ONCE: usize = 512;
 
 /// Splits a keyspace at some keys, and prints each new shard. After a failure no further split is
 /// begun.
@@ -71,7 +75,7 @@ pub(crate) fn kept(answer: holm_client::Result<u64>) -> Result {
 
 /// Returns the keys of each round.
 fn rounds<K: Ord>(mut keys: Vec<K>) -> Vec<Vec<K>> {
-    if keys.len() <= AT_ONCE {
+    if keys.len() <= IN_ORDER_MAX {
         return keys.into_iter().map(|key| vec![key]).collect();
     }
     keys.sort();
