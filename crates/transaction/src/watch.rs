@@ -37,7 +37,11 @@ use crate::backlog::Backlog;
 use crate::room::Room;
 use crate::sequencer::Commit;
 use crate::shard::Shard;
-use crate::{Change, ChangeSet, Error, Result};
+use crate::{Change, ChangeSet, Direction, Error, Result};
+
+/// Writes of a commit up to which a watch looks at each. In a larger one it searches for its keys,
+/// in each bucket: otherwise many watches of single keys would each go through all of it.
+const WALKED_WRITES_MAX: usize = 1024;
 
 /// Bytes of memory for what is read from the history at once, for each byte that may be queued.
 /// Each part walks the history again, so this is larger than the queue.
@@ -223,12 +227,23 @@ impl Watch {
     }
 
     fn changes_of(&self, commit: &Commit) -> Vec<Change> {
-        let in_range = commit.writes.iter().filter(|(key, _)| self.queue.contains(key));
-        let changes = in_range.map(|(key, value)| Change {
-            key: key::user_key(key),
-            value: value.as_put().map(Bytes::copy_from_slice),
-        });
-        let mut changes: Vec<_> = changes.collect();
+        let (writes, mut changes) = (&commit.writes, Vec::new());
+        let mut add = |key: &Bytes, value: &Option<Bytes>| {
+            let value = value.as_deref().map(Bytes::copy_from_slice);
+            changes.push(Change { key: key::user_key(key), value });
+        };
+        if writes.len() <= WALKED_WRITES_MAX {
+            let watched = writes.entries().filter(|(key, _)| self.queue.contains(key));
+            watched.for_each(|(key, value)| add(key, value));
+        } else {
+            for range in self.queue.ranges() {
+                let mut passed = None;
+                while let Some((key, value)) = writes.next_in(&range, Direction::Forward, passed) {
+                    add(key, value);
+                    passed = Some(key);
+                }
+            }
+        }
         if self.queue.user_keys.is_some() {
             changes.sort_by(|one, next| one.key.cmp(&next.key));
         }

@@ -67,6 +67,23 @@ impl Emptied {
             (Some(first), Direction::Reverse) => start = successor(first),
             (None, _) => {}
         }
+        self.merge(start, end);
+    }
+
+    /// Adds a key that the transaction has deleted, if a range touches it. So one that was
+    /// [cut](Emptied::cut) there is whole again.
+    #[inline]
+    pub fn join(&mut self, key: &Bytes) {
+        if !self.ends_by_start.is_empty() {
+            let end = successor(key);
+            if self.last(Included(&end)).is_some_and(|(_, to)| key <= to) {
+                self.merge(key.clone(), end);
+            }
+        }
+    }
+
+    /// Adds a range, as one with those that it overlaps or touches.
+    fn merge(&mut self, mut start: Bytes, mut end: Bytes) {
         while let Some((from, to)) = self.last(Included(&end)).filter(|(_, to)| start <= *to) {
             let from = from.clone();
             end = end.max(to.clone());
@@ -115,12 +132,23 @@ mod tests {
 
     use super::*;
 
+    /// Each scan of a stack stepped over all rows that were taken before the last push.
+    #[test]
+    fn a_range_is_whole_again_once_the_row_that_was_put_in_it_is_deleted() {
+        let (mut emptied, range) = (Emptied::default(), KeyRange::from("a".."z"));
+        emptied.add(&range, Direction::Reverse, Timestamp::ZERO, Some(b"c"));
+        emptied.cut(b"m");
+        emptied.join(&"m".into());
+        let rest = emptied.rest_of(&range, Direction::Reverse, Timestamp::ZERO);
+        assert_eq!(rest, Some(("a".."c\0").into()));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
         #[test]
         fn a_scan_skips_no_row_and_all_that_the_last_one_has_passed(
-            ops in proptest::collection::vec((0..8u8, 0..20u8, 1..20u8), 1..100),
+            ops in proptest::collection::vec((0..9u8, 0..20u8, 1..20u8), 1..100),
         ) {
             let (mut emptied, mut ts) = (Emptied::default(), Timestamp::from_raw(1));
             let mut rows: BTreeSet<_> = (0..20).map(|key| vec![key]).collect();
@@ -130,6 +158,11 @@ mod tests {
                     // Its own put, or that of another transaction before the snapshot moves.
                     if kind == 0 { emptied.cut(&[key]) } else { ts = ts.next() }
                     rows.insert(vec![key]);
+                    continue;
+                }
+                if kind == 8 {
+                    emptied.join(&vec![key].into());
+                    rows.remove(&vec![key]);
                     continue;
                 }
                 let direction = if kind < 5 { Direction::Forward } else { Direction::Reverse };

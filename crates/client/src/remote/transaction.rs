@@ -168,7 +168,9 @@ impl Transaction {
         };
         check_key(&key)?;
         check_value(value.as_ref().map_or(0, Bytes::len))?;
+        let deleted = value.is_none().then(|| key.clone());
         writes.write(key, value)?;
+        deleted.inspect(|key| emptied.join(key));
         lifetime.map_or(Ok(()), |row| writes.write(row, None))
     }
 

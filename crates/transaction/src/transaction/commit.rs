@@ -61,7 +61,7 @@ impl Transaction {
     /// As [`Transaction::commit_pending`].
     pub fn commit_unless_blocked(self, wall_ms: u64) -> Result<Option<PendingCommit>> {
         self.check_open()?;
-        if !self.locks_to_wait_for().is_empty() {
+        if self.lock_to_wait_for().is_some() {
             return Ok(None);
         }
         Ok(match self.put_in_order(wall_ms, Lost::OnceVisible)? {
@@ -101,7 +101,7 @@ impl Transaction {
     /// As [`Transaction::commit_pending`].
     pub fn try_commit_pending(self, wall_ms: u64) -> Result<Ordered> {
         self.check_open()?;
-        if !self.locks_to_wait_for().is_empty() {
+        if self.lock_to_wait_for().is_some() {
             return Ok(Ordered::Blocked(Box::new(self)));
         }
         // Locks taken from here on are ignored, because correctness does not depend on locks.

@@ -306,8 +306,8 @@ impl Transaction {
             }
             (self.conflicts_with, self.awaited) = (None, winner_ts);
         }
-        while let Some(key) = self.locks_to_wait_for().first() {
-            ready!(self.poll_lock(key, cx))?;
+        while let Some(key) = self.lock_to_wait_for() {
+            ready!(self.poll_lock(&key, cx))?;
         }
         Poll::Ready(Ok(()))
     }
@@ -364,7 +364,9 @@ impl Transaction {
     pub fn delete(&mut self, key: Bytes) -> Result<()> {
         self.check_writable()?;
         check_key(&key)?;
-        self.writes.write(key, None)
+        self.writes.write(key.clone(), None)?;
+        self.emptied.get_mut().join(&key);
+        Ok(())
     }
 
     /// Buffers the deletion of every key in a range that the transaction sees; returns their
@@ -472,17 +474,26 @@ impl Transaction {
 
     /// Waits for the locks that other transactions hold on keys that this one wrote.
     fn wait_for_locks(&mut self) -> Result<()> {
-        self.locks_to_wait_for().iter().try_for_each(|key| self.lock(key))
+        let Some(first) = self.lock_to_wait_for() else { return Ok(()) };
+        let keys = self.writes.iter().map(|(key, _)| key).filter(|key| **key >= first);
+        for key in Vec::from_iter(keys.cloned()) {
+            if self.shard.locks().held_by_other(self.id, &key) {
+                self.lock(&key)?;
+            }
+        }
+        Ok(())
     }
 
-    fn locks_to_wait_for(&self) -> Vec<Bytes> {
+    /// Returns the first key that it wrote and another transaction has locked. Not all of them: for
+    /// each key in another's range, the locks of this one are searched until it has one in there.
+    fn lock_to_wait_for(&self) -> Option<Bytes> {
         let locks = self.shard.locks();
         // With parts in other shards, it may wait for nothing that could wait for it there.
         if locks.is_empty() || self.is_promised() || self.options.ignores_locks {
-            return Vec::new();
+            return None;
         }
-        let keys = self.writes.iter().map(|(key, _)| key);
-        keys.filter(|key| locks.held_by_other(self.id, key)).cloned().collect()
+        let mut keys = self.writes.iter().map(|(key, _)| key);
+        keys.find(|key| locks.held_by_other(self.id, key)).cloned()
     }
 
     /// Moves the snapshot to the newest visible timestamp, if nothing that was read has changed
