@@ -87,8 +87,8 @@ pub(crate) struct Names {
     pub(crate) opening: u64,
     by_id: BTreeMap<KeyspaceId, Arc<str>>,
     by_name: BTreeMap<Arc<str>, KeyspaceId>,
-    /// The highest number of a keyspace whose commit has failed, and may still take place.
-    in_doubt: u32,
+    /// The highest number, also of a keyspace whose commit has failed and may still take place.
+    highest: u32,
 }
 
 impl Names {
@@ -100,11 +100,12 @@ impl Names {
     pub(crate) fn insert(&mut self, id: KeyspaceId, name: Arc<str>) {
         self.by_name.insert(name.clone(), id);
         self.by_id.insert(id, name);
+        self.highest = self.highest.max(id.number());
     }
 
     /// Keeps a number from being given again.
     pub(crate) fn doubt(&mut self, id: KeyspaceId) {
-        self.in_doubt = self.in_doubt.max(id.number());
+        self.highest = self.highest.max(id.number());
     }
 
     pub(crate) fn name_of(&self, id: KeyspaceId) -> Option<&Arc<str>> {
@@ -127,9 +128,8 @@ impl Names {
 
     /// Returns the number after the highest one in use; `None` if there is none left.
     pub(crate) fn next_number(&self) -> Option<u32> {
-        let last = self.by_id.keys().map(|id| id.number()).fold(self.in_doubt, u32::max);
         // The highest bit is for hashed keyspaces.
-        last.checked_add(1).filter(|next| KeyspaceId(*next).buckets().is_none())
+        self.highest.checked_add(1).filter(|next| KeyspaceId(*next).buckets().is_none())
     }
 }
 
