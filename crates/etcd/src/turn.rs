@@ -206,6 +206,9 @@ pub(crate) struct Turn<'t, A> {
     began: Head,
     /// The accounts, once a request of this transaction has asked to change them.
     accounts: Option<Arc<Accounts>>,
+    /// The last user who was admitted to each lease. It may write all keys of that, also those that
+    /// it has attached since, so a run of its renewals checks them once.
+    lease_users: HashMap<i64, String>,
     /// Keys that earlier requests have changed, and that the current one changes.
     changed: HashSet<Vec<u8>>,
     changing: Vec<Vec<u8>>,
@@ -232,6 +235,7 @@ impl<'t, A: Access> Turn<'t, A> {
             head: Head::default(),
             began: Head::default(),
             accounts: None,
+            lease_users: HashMap::new(),
             changed: HashSet::new(),
             changing: Vec::new(),
             deleted: Vec::new(),

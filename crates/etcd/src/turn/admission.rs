@@ -15,27 +15,43 @@ use crate::store::{accounts_in, accounts_range, role_row, user_row, write};
 impl<A: Access> Turn<'_, A> {
     /// Checks that a caller may do what it asks for.
     pub(super) async fn admit(&mut self, caller: &Caller, ask: &Ask) -> Done<()> {
+        if matches!(ask, Ask::Change(_)) || matches!(caller, Caller::Server) {
+            self.lease_users.clear();
+        }
         let Caller::Client(client) = caller else { return Ok(()) };
         if !self.head.guarded {
             return Ok(());
         }
         let accounts = self.accounts().await?;
         let user = client.user(&accounts)?;
-        if accounts.is_root(user) {
+        if !accounts.is_root(user) {
+            let mut is_permitted = !matches!(ask, Ask::Change(_) | Ask::Compact(_));
+            each_need(ask, &mut |right, keys| is_permitted &= accounts.permits(user, right, &keys));
+            if !is_permitted {
+                return Err(refusal::DENIED.into());
+            }
+        }
+        for lease in leases_of(ask) {
+            self.admit_to_lease(&accounts, user, lease).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a user may write all keys of a lease, because its request decides when they end.
+    async fn admit_to_lease(&mut self, accounts: &Accounts, user: &str, lease: i64) -> Done<()> {
+        if self.lease_users.get(&lease).is_some_and(|last| last == user) {
             return Ok(());
         }
-        let mut is_permitted = !matches!(ask, Ask::Change(_) | Ask::Compact(_));
-        each_need(ask, &mut |right, keys| is_permitted &= accounts.permits(user, right, &keys));
-        for lease in leases_of(ask) {
-            if !is_permitted {
-                break;
-            }
-            // The request decides when it ends, with all its keys.
+        let may_write =
+            |key: &[u8], end| accounts.permits(user, Right::Write, &Span::new(key, end));
+        if !may_write(b"\0", b"\0") {
             let keys = self.attached(lease, Values::Needed).await?;
-            let may_end = |key| accounts.permits(user, Right::Write, &Span::new(key, b""));
-            is_permitted = keys.iter().all(|(key, _)| may_end(key));
+            if !keys.iter().all(|(key, _)| may_write(key, b"")) {
+                return Err(refusal::DENIED.into());
+            }
         }
-        if is_permitted { Ok(()) } else { Err(refusal::DENIED.into()) }
+        self.lease_users.insert(lease, user.into());
+        Ok(())
     }
 
     /// Returns the accounts as this transaction sees them.

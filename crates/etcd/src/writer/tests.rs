@@ -1,5 +1,6 @@
 //! Requests to the writer of a database in a directory.
 
+mod admission;
 mod leases;
 mod overwrites;
 mod ranges;
