@@ -214,8 +214,8 @@ impl Known {
     /// Begins a transaction on these rows. It adds those that are not known to `wanted`.
     pub(crate) fn draft<'k>(&'k self, wanted: &'k mut Wanted) -> Draft<'k> {
         (wanted.first_request, wanted.of_first) = (0, None);
-        let (read, last) = Default::default();
-        Draft { known: self, wanted, read, writes: Vec::new(), last }
+        let (read, writes, replaced, last) = Default::default();
+        Draft { known: self, wanted, read, writes, replaced, last }
     }
 
     /// Writes what was decided from known rows, if those are still the same; returns whether they
@@ -283,17 +283,21 @@ pub(crate) struct Draft<'k> {
     wanted: &'k mut Wanted,
     read: ByKey<Option<Bytes>>,
     writes: Vec<Row>,
-    /// The number of the last write of each row.
-    last: ByKey<usize>,
+    /// For each write, the number of the one before it of the same row.
+    replaced: Vec<Option<usize>>,
+    /// The number of the last write of each row, by its place. In order, because ranges need few.
+    last: [BTreeMap<Bytes, usize>; Place::ALL.len()],
 }
 
 impl Draft<'_> {
     /// Returns the rows that were read, and the last write of each row.
     pub(crate) fn end(self) -> Decided {
         let Draft { read, mut writes, last, .. } = self;
-        if last.0.iter().map(HashMap::len).sum::<usize>() < writes.len() {
+        if last.iter().map(BTreeMap::len).sum::<usize>() < writes.len() {
             let mut numbers = 0..;
-            writes.retain(|(place, key, _)| last[*place].get(key).copied() == numbers.next());
+            writes.retain(|(place, key, _)| {
+                last[*place as usize].get(key).copied() == numbers.next()
+            });
         }
         let read = Place::ALL.into_iter().zip(read.0).flat_map(|(place, rows)| {
             rows.into_iter().map(move |(key, value)| (place, key, value))
@@ -304,7 +308,7 @@ impl Draft<'_> {
 
 impl Access for Draft<'_> {
     async fn get(&mut self, place: Place, key: &[u8]) -> Result<Option<Bytes>> {
-        if let Some(number) = self.last[place].get(key) {
+        if let Some(number) = self.last[place as usize].get(key) {
             return Ok(self.writes[*number].2.clone());
         }
         let Some((key, value)) = self.known.rows[place].get_key_value(key) else {
@@ -320,18 +324,16 @@ impl Access for Draft<'_> {
             self.wanted.ranges.push(range);
             return Ok(Vec::new());
         };
-        let mut written = self.last[range.0].iter().filter(|it| range.1.contains(it.0)).peekable();
-        if written.peek().is_none() {
-            return Ok(rows.clone());
+        let (place, keys, _) = range;
+        let written = self.last[place as usize].range(keys.start.clone()..);
+        let (mut rows, mut merged) = (rows.iter().peekable(), Vec::new());
+        for (key, number) in written.take_while(|(key, _)| keys.contains(key)) {
+            merged.extend(std::iter::from_fn(|| rows.next_if(|row| row.0 < key)).cloned());
+            rows.next_if(|row| row.0 == key);
+            merged.extend(self.writes[*number].2.clone().map(|value| (key.clone(), value)));
         }
-        let mut rows: BTreeMap<Bytes, Bytes> = rows.iter().cloned().collect();
-        for (key, number) in written {
-            match &self.writes[*number].2 {
-                Some(value) => _ = rows.insert(key.clone(), value.clone()),
-                None => _ = rows.remove(key),
-            }
-        }
-        Ok(rows.into_iter().collect())
+        merged.extend(rows.cloned());
+        Ok(merged)
     }
 
     fn unknown(&self) -> usize {
@@ -340,7 +342,7 @@ impl Access for Draft<'_> {
 
     fn set(&mut self, place: Place, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<()> {
         let key = Bytes::from(key);
-        self.last[place].insert(key.clone(), self.writes.len());
+        self.replaced.push(self.last[place as usize].insert(key.clone(), self.writes.len()));
         self.writes.push((place, key, value.map(Bytes::from)));
         Ok(())
     }
@@ -354,13 +356,41 @@ impl Access for Draft<'_> {
     }
 
     fn back_to(&mut self, mark: usize) -> Result<()> {
-        if mark < self.writes.len() {
-            self.writes.truncate(mark);
-            self.last = ByKey::default();
-            for (number, (place, key, _)) in self.writes.iter().enumerate() {
-                self.last[*place].insert(key.clone(), number);
-            }
+        let undone = self.writes.drain(mark..).zip(self.replaced.drain(mark..));
+        for ((place, key, _), replaced) in undone.rev() {
+            match replaced {
+                Some(number) => self.last[place as usize].insert(key, number),
+                None => self.last[place as usize].remove(&key),
+            };
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::KeyRange;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_range_has_the_writes_that_were_not_taken_back() {
+        let range = (Place::Rows, KeyRange::from("b".."g"), Values::Needed);
+        let (mut known, mut wanted) = (Known::default(), Wanted::default());
+        let stored = ["b", "d", "f"].map(|key| (key.into(), "0".into()));
+        known.ranges.insert(range.clone(), stored.into());
+        let mut draft = known.draft(&mut wanted);
+        let mut write = async |back_to: usize, writes: &[(&str, &str)]| {
+            draft.back_to(back_to).unwrap();
+            for (key, value) in writes {
+                let value = (!value.is_empty()).then(|| value.as_bytes().to_vec());
+                draft.set(Place::Rows, key.as_bytes().to_vec(), value).unwrap();
+            }
+            let rows = draft.scan(range.clone()).await.unwrap();
+            String::from_iter(rows.iter().flat_map(|(k, v)| [k[0], v[0]]).map(char::from))
+        };
+        assert_eq!(write(0, &[("a", "1"), ("c", "1"), ("d", "1"), ("g", "1")]).await, "b0c1d1f0");
+        assert_eq!(write(4, &[("b", ""), ("c", "2"), ("c", ""), ("e", "2")]).await, "d1e2f0");
+        assert_eq!(write(4, &[]).await, "b0c1d1f0");
     }
 }

@@ -73,7 +73,9 @@ impl Pages {
         start: Vec<u8>,
         count: i64,
     ) {
-        let Some(moment) = moment_of(head, request) else { return };
+        // Only their number is limited, and an end may be as long as a request.
+        let is_short = request.range_end.len() <= base::limits::KEY_BYTES_MAX;
+        let Some(moment) = moment_of(head, request).filter(|_| is_short) else { return };
         let rest = Rest { start, end: request.range_end.clone(), moment, count };
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lists = &mut lists[usize::from(request.limit > 1)];

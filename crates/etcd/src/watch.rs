@@ -652,6 +652,8 @@ impl Watchers {
         for id in ids {
             let Some(watcher) = self.watchers.get_mut(*id) else { continue };
             watcher.tell(&self.api, &self.out, commit).await?;
+            // Watches whose filters drop all events never wait, and would keep the thread.
+            tokio::task::coop::consume_budget().await;
         }
         self.seen = commit.last;
         Ok(())

@@ -388,6 +388,10 @@ async fn decide(
                 } else {
                     // Read only the ranges of the first request. Others stay if they need no more.
                     wanted.ranges.truncate(wanted.of_first.unwrap_or(usize::MAX));
+                    // Each would be kept, however they overlap. A transaction has one at a time.
+                    if wanted.ranges.len() > 1 {
+                        return Ok(None);
+                    }
                     rounds += 1;
                 }
             }

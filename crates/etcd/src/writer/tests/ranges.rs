@@ -38,6 +38,17 @@ async fn a_transaction_takes_only_the_requests_whose_ranges_fit_and_at_least_one
     assert_eq!(carry_out(&store, &same).await.unwrap().iter().flatten().count(), 3);
 }
 
+/// Each range had its own copy of the rows: 128 deletions of 10,000 keys took 400 MB.
+#[tokio::test]
+async fn a_request_with_many_long_ranges_is_left_to_a_transaction() {
+    let (_directory, store, _) = filled(RANGE_BYTES_MAX / 50).await;
+    let success = (1..=20).map(|key| op(request_op::Request::RequestRange(from(&[key], 0))));
+    let jobs = [job(Ask::Txn(TxnRequest { success: success.collect(), ..Default::default() }))];
+    let mut known = Known::default();
+    assert!(decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap().is_none());
+    assert_eq!(known.scanned, 20 + 19 + 18);
+}
+
 /// Each had a transaction of its own, and read all keys again.
 #[tokio::test]
 async fn requests_for_the_same_first_rows_of_a_long_range_share_a_transaction() {
@@ -75,4 +86,7 @@ async fn a_page_without_a_revision_is_counted_only_after_a_write() {
     assert_eq!(read(from(&[20], 3)).await, (false, 1), "the rest is less than what lies between");
     writer.ask(Caller::Server, put("z", 0)).await.unwrap();
     assert_eq!(read(from(&[6, 0], 3)).await, (false, 15));
+    // Hundreds of such ends would be kept.
+    let long = |key| RangeRequest { range_end: vec![255; 1 << 20], ..from(key, 3) };
+    assert_eq!([read(long(&[1])).await, read(long(&[3, 0])).await], [(false, 21), (false, 18)]);
 }
