@@ -147,7 +147,7 @@ pub async fn import(
     match source {
         Source::File(path) => {
             target.look(false).await?;
-            // That of an etcd without data is no obstacle, and must not be continued over these rows.
+            // An earlier import from an empty etcd must not be continued over the rows of the file.
             if let Some(origin) = origin {
                 target.break_with(origin).await?;
             }

@@ -88,8 +88,9 @@ impl Pace {
 struct Known {
     lease: Lease,
     until: Instant,
-    /// When its rows were last read, because its time was over, and whether that has failed.
+    /// When its rows were last read, because its time was over.
     read_at: Option<Instant>,
+    /// That read has failed.
     was_away: bool,
     /// Nothing could be written then.
     was_stalled: bool,

@@ -136,8 +136,8 @@ pub struct Scan<'t> {
     /// The last key returned from an earlier batch, without the hidden prefix.
     returned_before: Option<Vec<u8>>,
     exhausted: bool,
-    /// True once the caller can know that no row follows. Reading ahead does not tell it.
-    has_told_end: bool,
+    /// True once a call has returned the end of the range. Reading ahead to it does not count.
+    has_returned_end: bool,
     has_failed: bool,
 }
 
@@ -220,7 +220,7 @@ impl<'t> Scan<'t> {
             hidden_prefix: 0,
             returned_before: None,
             exhausted: false,
-            has_told_end: false,
+            has_returned_end: false,
             has_failed: false,
         }
     }
@@ -445,7 +445,7 @@ impl<'t> Scan<'t> {
             self.exhausted = visited.is_err() || matches!(visited, Ok(true));
             visited?;
         }
-        self.has_told_end = self.exhausted;
+        self.has_returned_end = self.exhausted;
         Ok(count)
     }
 
@@ -465,7 +465,7 @@ impl<'t> Scan<'t> {
     /// Adds the returned rows, and the gaps between them, to the read set.
     fn record(&mut self) {
         let Some(reads) = self.source.reads.take() else { return };
-        let whole = self.has_told_end && !self.has_failed;
+        let whole = self.has_returned_end && !self.has_failed;
         let last = self.last_returned().map(|last| self.with_prefix(last));
         let range = match (last, self.direction) {
             _ if whole => self.range.clone(),
@@ -488,7 +488,7 @@ impl Iterator for Scan<'_> {
         // Only the last batch can be empty.
         while self.taken == self.ends.len() {
             if self.exhausted {
-                self.has_told_end = true;
+                self.has_returned_end = true;
                 return None;
             }
             if let Err(error) = self.fill() {

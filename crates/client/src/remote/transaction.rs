@@ -221,8 +221,9 @@ impl Transaction {
     fn all_or_none(&mut self, write: impl FnOnce(&mut Transaction) -> Result<()>) -> Result<()> {
         let before = self.savepoint();
         let written = write(self);
-        let writes = &mut self.gathered_mut().writes;
+        let Gathered { writes, emptied, .. } = self.gathered_mut();
         if written.is_err() {
+            emptied.clear();
             writes.rollback_to(before)?;
         }
         writes.release(before);

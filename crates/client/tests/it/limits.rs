@@ -65,8 +65,10 @@ async fn a_range_with_more_keys_than_a_transaction_holds_is_not_deleted_in_part(
     assert!(txn.get(&local, key(0)).unwrap().is_some());
     drop(txn);
     let mut txn = db.begin();
+    // Scans skip the deleted head from here on, and must not skip what is taken back.
+    txn.delete(&rows, key(0)).unwrap();
     assert_matches!(txn.delete_range(&rows, ..).await, Err(Error::TooLarge { .. }));
-    assert_eq!(txn.delete_range(&rows, .."00003").await.unwrap(), 3);
+    assert_eq!(txn.delete_range(&rows, .."00003").await.unwrap(), 2);
     txn.commit().await.unwrap();
     assert!(db.get(&rows, key(2)).await.unwrap().is_none());
     assert_eq!(db.get(&rows, key(3)).await.unwrap().unwrap(), "value");

@@ -46,12 +46,12 @@ pub(super) async fn read_rows(store: &Store, id: i64) -> Result<()> {
 /// One pass over the leases that are due.
 pub(super) struct Checks<'l> {
     leases: &'l Leases,
-    /// Those that have not failed, and those that have: the one that was read last at the end.
     unread: Vec<Due>,
+    /// The leases whose last read has failed, in the order of those reads.
     away: VecDeque<Due>,
     pace: Pace,
-    /// False once a round has found none of those in `away` back.
-    may_be_back: bool,
+    /// Whether the last round has found one of `away` back; `None` before the first round.
+    is_back: Option<bool>,
 }
 
 impl<'l> Checks<'l> {
@@ -60,7 +60,7 @@ impl<'l> Checks<'l> {
         let is_away = |(id, _): &Due| all.get(id).is_some_and(|known| known.was_away);
         let (mut away, unread): (Vec<_>, _) = due.into_iter().partition(is_away);
         away.sort_by_key(|(id, _)| all[id].read_at);
-        Checks { leases, unread, away: away.into(), pace: Pace::default(), may_be_back: true }
+        Checks { leases, unread, away: away.into(), pace: Pace::default(), is_back: None }
     }
 
     /// Makes a round of reads, and returns the leases that may end; `None` after the last round.
@@ -68,11 +68,12 @@ impl<'l> Checks<'l> {
     where
         F: Future<Output = Result<()>>,
     {
-        if self.unread.is_empty() && (self.away.is_empty() || !self.may_be_back) {
+        if self.unread.is_empty() && (self.away.is_empty() || self.is_back == Some(false)) {
             return None;
         }
         let mut round = self.unread.split_off(self.unread.len().saturating_sub(self.pace.together));
-        round.extend(self.away.drain(..self.away.len().min(TOGETHER_MIN)));
+        let again = if self.is_back == Some(true) { self.pace.together } else { TOGETHER_MIN };
+        round.extend(self.away.drain(..self.away.len().min(again)));
         round.retain(|due| self.leases.is_due(*due));
         let began = Instant::now();
         let times = join_all(round.iter().map(|(id, _)| {
@@ -106,13 +107,13 @@ impl<'l> Checks<'l> {
                 }
             }
         }
-        self.may_be_back = is_back;
+        self.is_back = Some(is_back);
         if is_back || is_slow {
-            for known in all.values_mut().filter(|it| it.until <= now && !it.was_spared) {
+            // One whose read has failed gets its time when its own shard is back.
+            let due = all.values_mut().filter(|known| known.until <= now && !known.was_away);
+            for known in due.filter(|known| !known.was_spared) {
                 (known.until, known.was_spared) = (now + time_of(known.lease), true);
-                known.was_away = false;
             }
-            self.away.retain(|(id, _)| all.get(id).is_some_and(|known| known.was_away));
         }
         there.retain(|(id, _)| all[id].until <= now);
         there
@@ -179,6 +180,24 @@ mod tests {
             let (_, other) = ends(1000, 300_000, ttl, 0).await;
             assert!(other <= ttl as u64 + 8, "one of {ttl} s ends after {other} s");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_waits_for_its_own_shard_if_another_one_is_back_first() {
+        let (start, leases, lease) = (Instant::now(), Leases::default(), Lease::new(10));
+        [1, 2].into_iter().for_each(|id| leases.set(id, Some(lease)));
+        let read = |id| async move {
+            sleep_until(start + Duration::from_secs(if id == 1 { 15 } else { 100 })).await;
+            Ok(())
+        };
+        for second in [10, 20, 100] {
+            sleep_until(start + Duration::from_secs(second)).await;
+            let mut checks = Checks::new(&leases, vec![(1, lease), (2, lease)]);
+            while let Some(there) = checks.next(read).await {
+                assert!(there.iter().all(|(id, _)| *id == 1));
+            }
+        }
+        assert_eq!(leases.left(2, lease), Some(10));
     }
 
     #[tokio::test(start_paused = true)]

@@ -254,7 +254,7 @@ fn a_row_that_is_inserted_in_any_bucket_is_a_phantom() {
 /// In an ordered keyspace it was one if the scan had read ahead to the end, so the consumer of a
 /// short queue lost against each producer.
 #[test]
-fn a_row_behind_the_last_one_is_a_phantom_only_if_the_scan_has_told_of_its_end() {
+fn a_row_behind_the_last_one_is_a_phantom_only_if_the_scan_has_returned_its_end() {
     for options in [KeyspaceOptions::new(), KeyspaceOptions::new().hashed(4)] {
         let (db, keys) = open(options);
         db.put(&keys, "a", "1").unwrap();
@@ -275,7 +275,7 @@ fn a_watch_finds_its_keys_in_a_large_commit() {
         let ((db, keys), key) = (open(options), |n: u16| n.to_be_bytes());
         let mut watch = db.watch(&keys, key(700)..key(720), WatchFrom::Now).unwrap();
         db.transact(|txn| (0..3000).try_for_each(|n| txn.put(&keys, key(n), "1"))).unwrap();
-        let changes = watch.next().unwrap().unwrap().changes;
+        let changes = watch.try_next().unwrap().unwrap().changes;
         assert!(
             changes.into_iter().map(|change| change.key).eq((700..720).map(|n| key(n).to_vec()))
         );

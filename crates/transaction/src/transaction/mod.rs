@@ -484,8 +484,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns the first key that it wrote and another transaction has locked. Not all of them: for
-    /// each key in another's range, the locks of this one are searched until it has one in there.
+    /// Returns the first key that it wrote and another transaction has locked. Only the first,
+    /// because each key that waits for a locked range costs a search of this transaction's locks.
     fn lock_to_wait_for(&self) -> Option<Bytes> {
         let locks = self.shard.locks();
         // With parts in other shards, it may wait for nothing that could wait for it there.

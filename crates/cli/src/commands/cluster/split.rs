@@ -20,8 +20,8 @@ use crate::exit::{Failure, Result};
 const IN_ORDER_MAX: usize = 128;
 
 /// Maximum number of splits under way. Each group of them waits for a new list of all shards, which
-/// takes longer the more there are.
-const AT_ONCE: usize = 512;
+/// takes longer the more there are. But each takes one of a server's 512 blocking threads.
+const AT_ONCE: usize = 384;
 
 /// Splits a keyspace at some keys, and prints each new shard. After a failure no further split is
 /// begun.
