@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
 use base::KeyRange;
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use storage::Compacted;
 use super::{SPACE, begin, key, put, range, shard};
 use crate::eval::Footprint;
 use crate::sequencer::Request;
-use crate::{Change, Durability, Error, ReadSet, Room, TransactionOptions, WriteSet};
+use crate::{Change, Durability, Error, Ordered, ReadSet, Room, TransactionOptions, WriteSet};
 
 /// Locks are released when a commit is visible. After a failure of the log it never is, and all
 /// transactions that waited for its locks slept for ever.
@@ -360,4 +361,25 @@ fn a_lock_of_a_range_waits_only_for_commits_in_it() {
     assert_eq!(shard.visible(), before);
     txn.lock_range(SPACE, &("j".."l").into()).unwrap();
     assert_eq!(txn.get(key("k")).unwrap().unwrap(), "1");
+}
+
+/// It looked at all its keys again after each lock that it got, so a commit of 400,000 keys beside
+/// 16 steady lockers did not end.
+#[test]
+fn a_commit_does_not_wait_for_locks_that_are_taken_behind_it() {
+    let (shard, cx) = (shard(&SimDisk::new()), &mut Context::from_waker(Waker::noop()));
+    let locker = |name| {
+        let mut txn = begin(&shard);
+        txn.get_for_update(key(name)).unwrap();
+        txn
+    };
+    let (mut txn, first, later) = (begin(&shard), locker("b"), locker("c"));
+    ["a", "b", "c"].into_iter().for_each(|name| txn.put(key(name), Bytes::new()).unwrap());
+    assert!(txn.poll_written_locks(cx).is_pending());
+    let _behind = locker("a");
+    drop(first);
+    assert!(txn.poll_written_locks(cx).is_pending());
+    drop(later);
+    assert!(txn.poll_written_locks(cx).is_ready());
+    assert!(matches!(txn.try_commit_pending(0), Ok(Ordered::Pending(_))));
 }

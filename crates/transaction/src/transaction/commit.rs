@@ -99,12 +99,13 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::commit_pending`].
-    pub fn try_commit_pending(self, wall_ms: u64) -> Result<Ordered> {
+    pub fn try_commit_pending(mut self, wall_ms: u64) -> Result<Ordered> {
         self.check_open()?;
         if self.lock_to_wait_for().is_some() {
             return Ok(Ordered::Blocked(Box::new(self)));
         }
-        // Locks taken from here on are ignored, because correctness does not depend on locks.
+        // If it has to wait for something else, another pass follows that.
+        self.lock_pass = super::LockPass::Start;
         self.put_in_order(wall_ms, Lost::AtOnce)
     }
 

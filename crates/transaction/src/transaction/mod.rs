@@ -2,6 +2,7 @@
 
 mod commit;
 mod early;
+mod lock_pass;
 mod pending;
 mod ranges;
 mod wide;
@@ -17,6 +18,7 @@ use storage::memtable::Direction;
 use storage::sync::Ordering;
 use types::Emptied;
 
+use self::lock_pass::LockPass;
 use crate::ReadSet;
 use crate::check::{check_engine_range, check_key, check_value};
 use crate::eval::{Footprint, Newer, find_newer};
@@ -53,6 +55,7 @@ pub struct Transaction {
     pub(crate) writes: WriteSet,
     emptied: RefCell<Emptied>,
     holds_locks: bool,
+    lock_pass: LockPass,
     is_finished: bool,
     /// True if all that it writes is the record that another transaction has aborted.
     pub(crate) is_abort: bool,
@@ -95,6 +98,7 @@ impl Transaction {
             writes: WriteSet::default(),
             emptied: RefCell::default(),
             holds_locks: false,
+            lock_pass: LockPass::Start,
             is_finished: false,
             is_abort: false,
             promised: Vec::new(),
@@ -307,13 +311,16 @@ impl Transaction {
             (self.conflicts_with, self.awaited) = (None, winner_ts);
         }
         while let Some(key) = self.lock_to_wait_for() {
+            self.lock_pass = LockPass::From(key.clone());
             ready!(self.poll_lock(&key, cx))?;
         }
+        self.lock_pass = LockPass::Done;
         Poll::Ready(Ok(()))
     }
 
     /// Stops waiting for a lock that was polled for. Locks that were taken stay held.
     pub fn stop_waiting(&mut self) {
+        self.lock_pass = LockPass::Start;
         self.shard.locks().leave_line(self.id);
     }
 
@@ -470,30 +477,6 @@ impl Transaction {
         let id = key::decode(key).map_or(base::KeyspaceId::CATALOGUE, |(id, _)| id);
         let keyspace = KeyspaceName { id, name: None };
         Error::Deadlock { keyspace, key: key::user_key(key), parties }
-    }
-
-    /// Waits for the locks that other transactions hold on keys that this one wrote.
-    fn wait_for_locks(&mut self) -> Result<()> {
-        let Some(first) = self.lock_to_wait_for() else { return Ok(()) };
-        let keys = self.writes.iter().map(|(key, _)| key).filter(|key| **key >= first);
-        for key in Vec::from_iter(keys.cloned()) {
-            if self.shard.locks().held_by_other(self.id, &key) {
-                self.lock(&key)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the first key that it wrote and another transaction has locked. Only the first,
-    /// because each key that waits for a locked range costs a search of this transaction's locks.
-    fn lock_to_wait_for(&self) -> Option<Bytes> {
-        let locks = self.shard.locks();
-        // With parts in other shards, it may wait for nothing that could wait for it there.
-        if locks.is_empty() || self.is_promised() || self.options.ignores_locks {
-            return None;
-        }
-        let mut keys = self.writes.iter().map(|(key, _)| key);
-        keys.find(|key| locks.held_by_other(self.id, key)).cloned()
     }
 
     /// Moves the snapshot to the newest visible timestamp, if nothing that was read has changed
