@@ -54,7 +54,8 @@ fn parts(
         for key in keys {
             sets.entry(map.find(&id.encode(key))?).or_default().keys.push(key.clone());
         }
-        for keys in ranges {
+        // Each range of a hashed keyspace goes to all its shards.
+        for keys in transaction::ReadSet::widened(id, ranges) {
             let shards = map.within(&id.range(&keys))?;
             let range = v1::KeyRange { start: keys.start, end: keys.end };
             shards.for_each(|at| sets.entry(at).or_default().ranges.push(range.clone()));
@@ -113,6 +114,23 @@ mod tests {
     use super::*;
     use crate::gateway::{At, Shard};
     use crate::service::Place;
+
+    /// Each shard got each range: a request of 480 KB took 500 MB.
+    #[test]
+    fn many_ranges_of_a_hashed_keyspace_are_passed_on_as_few_that_cover_them() {
+        let id = KeyspaceId::hashed(7, 256).unwrap();
+        let (place, keys) = (Place { shard: 2, epoch: 1 }, id.range(&KeyRange::all()));
+        let shard =
+            Shard { place, keys, leader: 0, nodes: Vec::new(), at: At::Nowhere, copy: None };
+        let read = Vec::from_iter((0..2000_u16).map(|key| KeyRange::point(&key.to_be_bytes())));
+        let ranges = read.iter().cloned().map(|it| v1::KeyRange { start: it.start, end: it.end });
+        let set = ReadSet { keyspace: "k".into(), keys: Vec::new(), ranges: ranges.collect() };
+        let asked = CheckRequest { reads: vec![set], ..Default::default() };
+        let parts = parts(&Map::new(vec![shard]), &asked, |_| id).unwrap();
+        let sent = parts[&0].reads[0].ranges.iter().map(|it| range_of(Some(it)).unwrap());
+        let sent = Vec::from_iter(sent);
+        assert!(sent.len() <= 256 && read.iter().all(|it| sent.iter().any(|sent| sent.covers(it))));
+    }
 
     #[test]
     fn each_shard_gets_what_lies_in_it() {

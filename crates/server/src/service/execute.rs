@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
-use base::Timestamp;
+use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use holm::{
     Anchor, Db, Error, Interrupt, KeyRange, Keyspace, Outcome, PendingCommit, Result, Transaction,
@@ -95,7 +95,8 @@ impl Service {
         if request.precedence.is_none() || !precedes {
             call.give_way(&self.host, &request).await?;
         }
-        let items = request.operations.iter().map(items_of).fold(0, usize::saturating_add);
+        let items =
+            items_of(&request.operations, |name| KeyspaceId(self.db.id_of(name)?).buckets());
         // The writer of the API of etcd is a task of its own already. Its next batch would wait
         // until the answers to the last one are sent.
         if items > ITEMS_AT_ONCE && (call.has_connection || !request.operations.iter().any(writes))
@@ -499,13 +500,23 @@ fn bytes_of(operation: &v1::Operation) -> usize {
     }
 }
 
-/// Returns the number of keys or rows that an operation may touch.
-fn items_of(operation: &v1::Operation) -> usize {
-    match &operation.action {
-        Some(Action::Scan(scan)) => scan.limit as usize,
-        Some(Action::DeleteRange(_)) => usize::MAX,
-        _ => 1,
-    }
+/// Returns the number of keys or rows that operations may touch. A scan of a hashed keyspace also
+/// looks for the first row in each bucket, whatever its limit.
+fn items_of(operations: &[v1::Operation], buckets_of: impl Fn(&str) -> Option<u32>) -> usize {
+    let mut keyspace = "";
+    let items = operations.iter().map(|operation| {
+        if !operation.keyspace.is_empty() {
+            keyspace = &operation.keyspace;
+        }
+        match &operation.action {
+            Some(Action::Scan(scan)) => {
+                scan.limit as usize + buckets_of(keyspace).unwrap_or(0) as usize
+            }
+            Some(Action::DeleteRange(_)) => usize::MAX,
+            _ => 1,
+        }
+    });
+    items.fold(0, usize::saturating_add)
 }
 
 /// Returns true if an operation writes without reading.
@@ -517,5 +528,21 @@ fn writes(operation: &v1::Operation) -> bool {
     match operation.action {
         None | Some(Action::Check(_) | Action::Get(_) | Action::Scan(_)) => false,
         Some(Action::Put(_) | Action::Delete(_) | Action::Add(_) | Action::DeleteRange(_)) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A batch of 1,024 such scans kept a thread from its connections for seconds.
+    #[test]
+    fn a_scan_counts_for_each_bucket() {
+        let scan = |keyspace: &str| {
+            let action = Action::Scan(v1::ScanStep { limit: 1, ..Default::default() });
+            v1::Operation { keyspace: keyspace.into(), action: Some(action) }
+        };
+        let operations = ["ordered", "", "hashed", ""].map(scan);
+        assert_eq!(items_of(&operations, |name| (name == "hashed").then_some(64)), 4 + 2 * 64);
     }
 }

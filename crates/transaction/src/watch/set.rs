@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use base::buckets::prefix_len;
-use base::{KeyRange, RangeIndex};
+use base::{KeyRange, RangeIndex, key};
 
 use super::WatchQueue;
 use crate::WriteSet;
@@ -21,6 +21,8 @@ pub(crate) struct WatchSet {
     by_key: RangeIndex,
     /// Those of a part of a hashed keyspace.
     by_user_key: RangeIndex,
+    /// The buckets of those together: to ask one may take a search in each.
+    buckets: usize,
     /// The number of watches at which it looks for those without a reader.
     trim_at: usize,
 }
@@ -33,6 +35,7 @@ impl WatchSet {
         let number = self.all.last_key_value().map_or(0, |(last, _)| last + 1);
         let (index, range) = self.place_of(&watch);
         index.insert(number, range.clone());
+        self.buckets += searched_buckets(&watch);
         self.all.insert(number, watch);
     }
 
@@ -58,6 +61,7 @@ impl WatchSet {
         for (number, watch) in Vec::from_iter(gone.map(|(number, it)| (*number, it.clone()))) {
             let (index, range) = self.place_of(&watch);
             index.remove(number, range);
+            self.buckets -= searched_buckets(&watch);
             self.all.remove(&number);
         }
         self.trim_at = 2 * self.all.len();
@@ -78,7 +82,8 @@ impl WatchSet {
         let mut found = Vec::new();
         for writes in writes {
             let user_keys = if self.by_user_key.is_empty() { 0 } else { writes.len() };
-            if SEARCH_COST * (1 + user_keys) + found.len() >= self.all.len() {
+            let asking_all = self.all.len() + SEARCH_COST * self.buckets;
+            if SEARCH_COST * (1 + user_keys) + found.len() >= asking_all {
                 return None;
             }
             let first_from = |from: &[u8]| Some(&writes.first(Bound::Included(from), None)?.0[..]);
@@ -95,6 +100,13 @@ impl WatchSet {
     }
 }
 
+/// Returns the number of buckets for the watch of a part of a hashed keyspace, and else zero.
+fn searched_buckets(watch: &WatchQueue) -> usize {
+    let is_part = watch.user_keys.as_ref().is_some_and(|keys| *keys != KeyRange::all());
+    let keyspace = key::decode(&watch.range.start).filter(|_| is_part);
+    keyspace.and_then(|(id, _)| id.buckets()).unwrap_or(0) as usize
+}
+
 #[cfg(all(test, not(shuttle)))]
 mod tests {
     use base::{KeyspaceId, Timestamp};
@@ -103,6 +115,22 @@ mod tests {
 
     use super::*;
     use crate::Room;
+
+    /// Each searched each bucket, while all other commits waited.
+    #[test]
+    fn a_large_commit_in_a_hashed_keyspace_passes_over_narrow_watches() {
+        let pin = Arc::new(crate::tests::engine(&SimDisk::new()).pin_at(Timestamp::ZERO).unwrap());
+        let (id, mut set) = (KeyspaceId::hashed(3, 64).unwrap(), WatchSet::default());
+        for keys in (0..100).map(|key| KeyRange::point(&[0, key])) {
+            let watch = WatchQueue::new(id.range(&keys), Some(keys), pin.clone(), Room::whole());
+            set.add(Arc::new(watch));
+        }
+        let (mut writes, mut visits) = (WriteSet::default(), 0);
+        let keys = (0..200).map(|key| [1, key]).chain([[0, 7]]);
+        keys.for_each(|key| writes.write(id.encode(&key).into(), None).unwrap());
+        set.visit([&writes].into_iter(), |_| visits += 1);
+        assert_eq!(visits, 1);
+    }
 
     #[test]
     fn a_commit_visits_its_watches_once_and_few_others() {

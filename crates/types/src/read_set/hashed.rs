@@ -73,6 +73,16 @@ fn buckets(keyspace: KeyspaceId) -> usize {
     keyspace.buckets().map_or(1, |buckets| buckets as usize)
 }
 
+impl super::ReadSet {
+    /// Returns sorted ranges of a user's keys as a read set would have them: in a hashed keyspace,
+    /// fewer and wider ones if those of all buckets are too many.
+    pub fn widened(keyspace: KeyspaceId, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+        let Some(buckets) = keyspace.buckets().map(|it| it as usize) else { return ranges };
+        let wider = widened(&ranges, RANGES_MAX / buckets, RANGES_BYTES_MAX / buckets);
+        wider.unwrap_or_else(|| vec![KeyRange::all()])
+    }
+}
+
 /// Returns at most so many ranges, with bounds of so many bytes together, that cover the given
 /// ones; `None` if not even one is allowed.
 fn widened(ranges: &[KeyRange], count_max: usize, bytes_max: usize) -> Option<Vec<KeyRange>> {
