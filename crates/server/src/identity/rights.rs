@@ -95,11 +95,12 @@ impl Table {
                  user who may, allows it"
             )));
         }
-        let (mut refusal, mut last) = (None, None);
+        let (mut refusal, mut last) = (None, [None; 2]);
         message.touches(&mut |touch| {
             if refusal.is_none() {
-                // Most keys of a message are under one grant.
-                last = last.into_iter().chain(grants).find(|grant| allows(grant, &touch));
+                // Most keys of a message are under one grant for reads and one for writes.
+                let last = &mut last[usize::from(touch.right == Right::Write)];
+                *last = last.iter().copied().chain(grants).find(|grant| allows(grant, &touch));
                 refusal = last.is_none().then(|| refuse(name, &touch));
             }
         });
