@@ -366,20 +366,21 @@ fn a_lock_of_a_range_waits_only_for_commits_in_it() {
 /// It looked at all its keys again after each lock that it got, so a commit of 400,000 keys beside
 /// 16 steady lockers did not end.
 #[test]
-fn a_commit_does_not_wait_for_locks_that_are_taken_behind_it() {
+fn a_commit_waits_only_a_few_times_for_locks_that_are_taken_behind_it() {
     let (shard, cx) = (shard(&SimDisk::new()), &mut Context::from_waker(Waker::noop()));
-    let locker = |name| {
+    let (mut txn, mut keys) =
+        (begin(&shard), Vec::from_iter((10..30).map(|n| key(&n.to_string()))));
+    keys.iter().for_each(|key| txn.put(key.clone(), Bytes::new()).unwrap());
+    let mut lock_the_last = || {
         let mut txn = begin(&shard);
-        txn.get_for_update(key(name)).unwrap();
+        txn.get_for_update(keys.pop().unwrap()).unwrap();
         txn
     };
-    let (mut txn, first, later) = (begin(&shard), locker("b"), locker("c"));
-    ["a", "b", "c"].into_iter().for_each(|name| txn.put(key(name), Bytes::new()).unwrap());
-    assert!(txn.poll_written_locks(cx).is_pending());
-    let _behind = locker("a");
-    drop(first);
-    assert!(txn.poll_written_locks(cx).is_pending());
-    drop(later);
-    assert!(txn.poll_written_locks(cx).is_ready());
+    let (mut locker, mut waits) = (lock_the_last(), 0);
+    while txn.poll_written_locks(cx).is_pending() {
+        drop(std::mem::replace(&mut locker, lock_the_last()));
+        waits += 1;
+    }
+    assert_eq!(waits, 8);
     assert!(matches!(txn.try_commit_pending(0), Ok(Ordered::Pending(_))));
 }

@@ -59,7 +59,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::commit_pending`].
-    pub fn commit_unless_blocked(self, wall_ms: u64) -> Result<Option<PendingCommit>> {
+    pub fn commit_unless_blocked(mut self, wall_ms: u64) -> Result<Option<PendingCommit>> {
         self.check_open()?;
         if self.lock_to_wait_for().is_some() {
             return Ok(None);
@@ -104,8 +104,8 @@ impl Transaction {
         if self.lock_to_wait_for().is_some() {
             return Ok(Ordered::Blocked(Box::new(self)));
         }
-        // If it has to wait for something else, another pass follows that.
-        self.lock_pass = super::LockPass::Start;
+        // If it has to wait for something else, new passes follow that.
+        self.lock_pass = Default::default();
         self.put_in_order(wall_ms, Lost::AtOnce)
     }
 

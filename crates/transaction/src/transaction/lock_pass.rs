@@ -1,7 +1,8 @@
-//! A commit waits for the locks that others hold on its written keys, in one pass over them.
+//! A commit waits for the locks that others hold on its written keys, in passes over them.
 //!
-//! Locks that are taken behind the pass are ignored, because correctness does not depend on locks.
-//! If it began again after each wait, steady lockers could hold a large commit up for good.
+//! A pass that has waited is followed by another, because locks may have been taken behind it. But
+//! there are only a few: steady lockers would hold a large commit up for good, and correctness does
+//! not depend on locks.
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -10,41 +11,52 @@ use bytes::Bytes;
 use super::Transaction;
 use crate::Result;
 
-/// How far the pass is.
-pub(super) enum LockPass {
-    Start,
-    From(Bytes),
-    Done,
+/// Number of passes with a wait after which further locks are ignored.
+const PASSES_MAX: u8 = 8;
+
+/// How far the passes are.
+#[derive(Default)]
+pub(super) struct LockPass {
+    /// The key that this pass has last waited for.
+    from: Option<Bytes>,
+    /// Number of earlier passes.
+    passes: u8,
 }
 
 impl Transaction {
-    /// Makes a whole pass.
+    /// Waits for all locks that are in the way of its commit.
     pub(super) fn wait_for_locks(&mut self) -> Result<()> {
-        self.lock_pass = LockPass::Start;
+        self.lock_pass = LockPass::default();
         while let Some(key) = self.lock_to_wait_for() {
             self.lock(&key)?;
-            self.lock_pass = LockPass::From(key);
         }
         Ok(())
     }
 
-    /// Returns the next key of the pass that another transaction has locked. Only one, because each
-    /// key that waits for a locked range costs a search of this transaction's locks.
-    pub(super) fn lock_to_wait_for(&self) -> Option<Bytes> {
-        let (locks, writes) = (self.shard.locks(), &self.writes);
+    /// Returns the next written key that another transaction has locked. Only one, because each key
+    /// that waits for a locked range costs a search of this transaction's locks.
+    pub(super) fn lock_to_wait_for(&mut self) -> Option<Bytes> {
+        let (locks, writes, pass) = (self.shard.locks(), &self.writes, &self.lock_pass);
         // With parts in other shards, it may wait for nothing that could wait for it there.
-        if locks.is_empty() || self.is_promised() || self.options.ignores_locks {
+        let ignores = self.is_promised() || self.options.ignores_locks;
+        if ignores || pass.passes == PASSES_MAX || locks.is_empty() {
             return None;
         }
         let is_held = |key: &&Bytes| locks.held_by_other(self.id, key);
         let next = |from| writes.first(from, None).map(|(key, _)| key);
-        match &self.lock_pass {
-            LockPass::Start => writes.iter().map(|(key, _)| key).find(is_held).cloned(),
-            LockPass::From(from) => {
+        let found = match &pass.from {
+            None => writes.iter().map(|(key, _)| key).find(is_held),
+            Some(from) => {
                 let first = next(Included(&from[..]));
-                std::iter::successors(first, |&key| next(Excluded(&key[..]))).find(is_held).cloned()
+                std::iter::successors(first, |&key| next(Excluded(&key[..]))).find(is_held)
             }
-            LockPass::Done => None,
+        };
+        let found = found.cloned();
+        let has_waited = std::mem::replace(&mut self.lock_pass.from, found.clone()).is_some();
+        if found.is_none() && has_waited {
+            self.lock_pass.passes += 1;
+            return self.lock_to_wait_for();
         }
+        found
     }
 }

@@ -98,7 +98,7 @@ impl Transaction {
             writes: WriteSet::default(),
             emptied: RefCell::default(),
             holds_locks: false,
-            lock_pass: LockPass::Start,
+            lock_pass: LockPass::default(),
             is_finished: false,
             is_abort: false,
             promised: Vec::new(),
@@ -311,16 +311,14 @@ impl Transaction {
             (self.conflicts_with, self.awaited) = (None, winner_ts);
         }
         while let Some(key) = self.lock_to_wait_for() {
-            self.lock_pass = LockPass::From(key.clone());
             ready!(self.poll_lock(&key, cx))?;
         }
-        self.lock_pass = LockPass::Done;
         Poll::Ready(Ok(()))
     }
 
     /// Stops waiting for a lock that was polled for. Locks that were taken stay held.
     pub fn stop_waiting(&mut self) {
-        self.lock_pass = LockPass::Start;
+        self.lock_pass = LockPass::default();
         self.shard.locks().leave_line(self.id);
     }
 
