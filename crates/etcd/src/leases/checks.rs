@@ -50,8 +50,9 @@ pub(super) struct Checks<'l> {
     /// The leases whose last read has failed, in the order of those reads.
     away: VecDeque<Due>,
     pace: Pace,
-    /// Whether the last round has found one of `away` back; `None` before the first round.
-    is_back: Option<bool>,
+    is_first: bool,
+    /// How many of `away` are still to be read: all, once one of them was found back.
+    to_retry: Option<usize>,
 }
 
 impl<'l> Checks<'l> {
@@ -60,7 +61,14 @@ impl<'l> Checks<'l> {
         let is_away = |(id, _): &Due| all.get(id).is_some_and(|known| known.was_away);
         let (mut away, unread): (Vec<_>, _) = due.into_iter().partition(is_away);
         away.sort_by_key(|(id, _)| all[id].read_at);
-        Checks { leases, unread, away: away.into(), pace: Pace::default(), is_back: None }
+        Checks {
+            leases,
+            unread,
+            away: away.into(),
+            pace: Pace::default(),
+            is_first: true,
+            to_retry: None,
+        }
     }
 
     /// Makes a round of reads, and returns the leases that may end; `None` after the last round.
@@ -68,11 +76,14 @@ impl<'l> Checks<'l> {
     where
         F: Future<Output = Result<()>>,
     {
-        if self.unread.is_empty() && (self.away.is_empty() || self.is_back == Some(false)) {
+        let to_retry = self.to_retry.unwrap_or(0);
+        let retries = std::mem::take(&mut self.is_first) || to_retry > 0;
+        if self.unread.is_empty() && (self.away.is_empty() || !retries) {
             return None;
         }
         let mut round = self.unread.split_off(self.unread.len().saturating_sub(self.pace.together));
-        let again = if self.is_back == Some(true) { self.pace.together } else { TOGETHER_MIN };
+        let again = to_retry.min(self.pace.together).max(TOGETHER_MIN);
+        self.to_retry = self.to_retry.map(|left| left.saturating_sub(again));
         round.extend(self.away.drain(..self.away.len().min(again)));
         round.retain(|due| self.leases.is_due(*due));
         let began = Instant::now();
@@ -107,7 +118,9 @@ impl<'l> Checks<'l> {
                 }
             }
         }
-        self.is_back = Some(is_back);
+        if is_back {
+            self.to_retry.get_or_insert(self.away.len());
+        }
         if is_back || is_slow {
             // One whose read has failed gets its time when its own shard is back.
             let due = all.values_mut().filter(|known| known.until <= now && !known.was_away);
@@ -185,19 +198,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lease_waits_for_its_own_shard_if_another_one_is_back_first() {
         let (start, leases, lease) = (Instant::now(), Leases::default(), Lease::new(10));
-        [1, 2].into_iter().for_each(|id| leases.set(id, Some(lease)));
+        (0..1000).for_each(|id| leases.set(id, Some(lease)));
+        // One in ten is in the shard that is back first.
         let read = |id| async move {
-            sleep_until(start + Duration::from_secs(if id == 1 { 15 } else { 100 })).await;
+            sleep_until(start + Duration::from_secs(if id % 10 == 0 { 50 } else { 100 })).await;
             Ok(())
         };
-        for second in [10, 20, 100] {
+        for (second, away) in [(10, 1000), (50, 900), (100, 0)] {
             sleep_until(start + Duration::from_secs(second)).await;
-            let mut checks = Checks::new(&leases, vec![(1, lease), (2, lease)]);
+            let due = (0..1000).map(|id| (id, lease)).filter(|(id, _)| second < 100 || id % 10 > 0);
+            let mut checks = Checks::new(&leases, due.collect());
             while let Some(there) = checks.next(read).await {
-                assert!(there.iter().all(|(id, _)| *id == 1));
+                assert!(there.is_empty());
             }
+            assert_eq!(leases.lock().values().filter(|known| known.was_away).count(), away);
         }
-        assert_eq!(leases.left(2, lease), Some(10));
+        assert_eq!(leases.left(1, lease), Some(10));
     }
 
     #[tokio::test(start_paused = true)]
