@@ -122,14 +122,16 @@ mod tests {
         let (place, keys) = (Place { shard: 2, epoch: 1 }, id.range(&KeyRange::all()));
         let shard =
             Shard { place, keys, leader: 0, nodes: Vec::new(), at: At::Nowhere, copy: None };
-        let read = Vec::from_iter((0..2000_u16).map(|key| KeyRange::point(&key.to_be_bytes())));
+        let prefix = |key: u16| KeyRange::prefix(&(2 * key).to_be_bytes()[..]);
+        let read = Vec::from_iter((0..2000).map(prefix).chain([KeyRange::point(b"one")]));
         let ranges = read.iter().cloned().map(|it| v1::KeyRange { start: it.start, end: it.end });
         let set = ReadSet { keyspace: "k".into(), keys: Vec::new(), ranges: ranges.collect() };
         let asked = CheckRequest { reads: vec![set], ..Default::default() };
         let parts = parts(&Map::new(vec![shard]), &asked, |_| id).unwrap();
         let sent = parts[&0].reads[0].ranges.iter().map(|it| range_of(Some(it)).unwrap());
         let sent = Vec::from_iter(sent);
-        assert!(sent.len() <= 256 && read.iter().all(|it| sent.iter().any(|sent| sent.covers(it))));
+        assert!(sent.contains(&KeyRange::point(b"one")));
+        assert!(sent.len() <= 257 && read.iter().all(|it| sent.iter().any(|sent| sent.covers(it))));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(crate) struct WatchSet {
     by_key: RangeIndex,
     /// Those of a part of a hashed keyspace.
     by_user_key: RangeIndex,
-    /// The buckets of those together: to ask one may take a search in each.
+    /// The further buckets of those together: to ask one may take a search in each.
     buckets: usize,
     /// The number of watches at which it looks for those without a reader.
     trim_at: usize,
@@ -35,7 +35,7 @@ impl WatchSet {
         let number = self.all.last_key_value().map_or(0, |(last, _)| last + 1);
         let (index, range) = self.place_of(&watch);
         index.insert(number, range.clone());
-        self.buckets += searched_buckets(&watch);
+        self.buckets += further_buckets(&watch);
         self.all.insert(number, watch);
     }
 
@@ -61,7 +61,7 @@ impl WatchSet {
         for (number, watch) in Vec::from_iter(gone.map(|(number, it)| (*number, it.clone()))) {
             let (index, range) = self.place_of(&watch);
             index.remove(number, range);
-            self.buckets -= searched_buckets(&watch);
+            self.buckets -= further_buckets(&watch);
             self.all.remove(&number);
         }
         self.trim_at = 2 * self.all.len();
@@ -100,11 +100,11 @@ impl WatchSet {
     }
 }
 
-/// Returns the number of buckets for the watch of a part of a hashed keyspace, and else zero.
-fn searched_buckets(watch: &WatchQueue) -> usize {
-    let is_part = watch.user_keys.as_ref().is_some_and(|keys| *keys != KeyRange::all());
-    let keyspace = key::decode(&watch.range.start).filter(|_| is_part);
-    keyspace.and_then(|(id, _)| id.buckets()).unwrap_or(0) as usize
+/// Returns in how many buckets after the first a watch of a part of a hashed keyspace lies.
+fn further_buckets(watch: &WatchQueue) -> usize {
+    let part = watch.user_keys.as_ref().filter(|keys| **keys != KeyRange::all());
+    let place = key::decode(&watch.range.start).zip(part);
+    place.map_or(0, |((id, _), keys)| id.ranges(keys).len().saturating_sub(1))
 }
 
 #[cfg(all(test, not(shuttle)))]
@@ -121,7 +121,7 @@ mod tests {
     fn a_large_commit_in_a_hashed_keyspace_passes_over_narrow_watches() {
         let pin = Arc::new(crate::tests::engine(&SimDisk::new()).pin_at(Timestamp::ZERO).unwrap());
         let (id, mut set) = (KeyspaceId::hashed(3, 64).unwrap(), WatchSet::default());
-        for keys in (0..100).map(|key| KeyRange::point(&[0, key])) {
+        for keys in (0..100).map(|key| KeyRange::prefix(&[0, key][..])) {
             let watch = WatchQueue::new(id.range(&keys), Some(keys), pin.clone(), Room::whole());
             set.add(Arc::new(watch));
         }

@@ -74,12 +74,16 @@ fn buckets(keyspace: KeyspaceId) -> usize {
 }
 
 impl super::ReadSet {
-    /// Returns sorted ranges of a user's keys as a read set would have them: in a hashed keyspace,
-    /// fewer and wider ones if those of all buckets are too many.
+    /// Takes sorted ranges of a user's keys, and returns those that a read set would have: in a
+    /// hashed keyspace, fewer and wider ones if those of all buckets are too many.
     pub fn widened(keyspace: KeyspaceId, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
         let Some(buckets) = keyspace.buckets().map(|it| it as usize) else { return ranges };
-        let wider = widened(&ranges, RANGES_MAX / buckets, RANGES_BYTES_MAX / buckets);
-        wider.unwrap_or_else(|| vec![KeyRange::all()])
+        // The range of a single key lies in one bucket.
+        let (mut all, spread): (Vec<_>, Vec<_>) =
+            ranges.into_iter().partition(|range| keyspace.ranges(range).len() == 1);
+        let wider = widened(&spread, RANGES_MAX / buckets, RANGES_BYTES_MAX / buckets);
+        all.extend(wider.unwrap_or_else(|| vec![KeyRange::all()]));
+        all
     }
 }
 
