@@ -340,6 +340,28 @@ async fn many_deletions_keep_their_places_among_the_operations() {
     assert!(commit.events.iter().map(|event| &event.row.key[..]).eq(expected.map(str::as_bytes)));
 }
 
+#[tokio::test]
+async fn only_the_last_change_of_a_key_in_a_revision_is_listed() {
+    let (_directory, store, writer) = start().await;
+    for key in ["a", "b", "c"] {
+        writer.ask(Caller::Server, put(key, 0)).await.unwrap();
+    }
+    let delete_from = |key: &str| {
+        let delete = DeleteRangeRequest { key: key.into(), range_end: vec![0], prev_kv: false };
+        op(request_op::Request::RequestDeleteRange(delete))
+    };
+    let mark = |key: &str| {
+        op(request_op::Request::RequestPut(PutRequest { key: key.into(), ..Default::default() }))
+    };
+    let success = vec![delete_from("a"), mark("a"), mark("c"), delete_from("c")];
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    writer.ask(Caller::Server, Ask::Txn(txn)).await.unwrap();
+    let row = store.db.get(&store.revisions, typed::encode(&5_u64)).await.unwrap().unwrap();
+    let listed = crate::store::read::<crate::row::Revisions>(&row).unwrap().deleted;
+    let listed = Vec::from_iter(listed.into_iter().map(|it| (it.key, it.order)));
+    assert_eq!(listed, [(b"b".to_vec(), 1), (b"c".to_vec(), 5)]);
+}
+
 /// Each page counted all the rest, unless this server had answered the one before.
 #[tokio::test]
 async fn pages_that_other_servers_have_answered_are_counted_in_between() {
