@@ -314,7 +314,7 @@ impl Node {
             && let Request::Promise(_) | Request::Commit(_) = open.request
         {
             if open.underway.is_some_and(|lost| lost.until <= self.now || lost.to != to) {
-                self.announce(txn, out);
+                self.announce(txn, Some(&open.key), out);
             }
             // Also a small part: it may wait behind a large one for the same node.
             let timeouts = self.commits.longer_of(txn);

@@ -110,6 +110,9 @@ struct Open {
     longer: u64,
     /// When it is given up.
     until: Ticks,
+    /// Until then it is not announced to all its groups again, and whether that is due then.
+    announces_from: Ticks,
+    owes_announcement: bool,
 }
 
 enum Step {
@@ -123,7 +126,14 @@ enum Step {
 
 impl Commits {
     pub(super) fn next_deadline(&self) -> Option<Ticks> {
-        self.open.values().map(|open| open.until).min()
+        let owed = |open: &Open| open.owes_announcement.then_some(open.announces_from);
+        self.open.values().flat_map(|open| owed(open).into_iter().chain([open.until])).min()
+    }
+
+    /// Returns the transactions whose announcement to all groups was put off until now.
+    pub(super) fn owed_announcements(&self, now: Ticks) -> Vec<u64> {
+        let is_due = |open: &Open| open.owes_announcement && open.announces_from <= now;
+        self.open.iter().filter(|(_, open)| is_due(open)).map(|(number, _)| *number).collect()
     }
 
     /// Gives all transactions up later.
@@ -136,10 +146,21 @@ impl Commits {
         self.open.get(&number).map_or(0, |open| open.longer)
     }
 
-    /// Returns the name of a large transaction, and a key of each of its groups.
-    pub(super) fn groups_of_large(&self, number: u64) -> Option<(TxnId, Vec<Bytes>)> {
-        let open = self.open.get(&number).filter(|open| open.longer > 0)?;
+    /// Returns the name of a large transaction, and a key of each group that is to hear of it. For
+    /// some ticks after all have, that is only the `repeated` one, and the others follow then.
+    pub(super) fn take_announced(
+        &mut self,
+        number: u64,
+        repeated: Option<&Bytes>,
+        (now, ticks): (Ticks, u64),
+    ) -> Option<(TxnId, Vec<Bytes>)> {
+        let open = self.open.get_mut(&number).filter(|open| open.longer > 0)?;
         let (first, others) = open.parts.split_first()?;
+        open.owes_announcement = now < open.announces_from;
+        if open.owes_announcement {
+            return Some((first.txn, Vec::from_iter(repeated.cloned())));
+        }
+        open.announces_from = now.after(ticks);
         let keys = others.iter().filter_map(a_key_of).chain([record_key(first.anchor.as_ref())]);
         Some((first.txn, keys.collect()))
     }
@@ -205,9 +226,19 @@ impl Node {
         let until = self.now.after(patience * self.options.raft.election_timeout_ticks);
         let step = Step::Promises(Promised { missing: asked.len(), since: Timestamp::ZERO });
         self.commits.by_name.insert((parts[0].txn, number));
-        let open = Open { id, parts, rounds, is_unsure: false, step, longer, until };
+        let open = Open {
+            id,
+            parts,
+            rounds,
+            is_unsure: false,
+            step,
+            longer,
+            until,
+            announces_from: Ticks(0),
+            owes_announcement: false,
+        };
         self.commits.open.insert(number, open);
-        self.announce(number, out);
+        self.announce(number, None, out);
         if asked.is_empty() {
             return self.decide(number, seen, out);
         }

@@ -88,9 +88,18 @@ impl Node {
     }
 
     /// Tells the leaders of the groups of a transaction, if it is large, how long it may take from
-    /// now on.
-    pub(super) fn announce(&mut self, number: u64, out: &mut Vec<Output>) {
-        let Some((txn, keys)) = self.commits.groups_of_large(number) else { return };
+    /// now on. `repeated` is a key of the part that is sent again. Many parts are repeated at once
+    /// when a node stops, so all groups are told at most four times in an election timeout.
+    pub(super) fn announce(
+        &mut self,
+        number: u64,
+        repeated: Option<&Bytes>,
+        out: &mut Vec<Output>,
+    ) {
+        let pause = (self.now, self.options.raft.election_timeout_ticks / 4);
+        let Some((txn, keys)) = self.commits.take_announced(number, repeated, pause) else {
+            return;
+        };
         let timeouts = self.commits.longer_of(number) + REPEAT_TIMEOUTS;
         for key in keys {
             if !self.tell_leader(&key, (super::calls::ANNOUNCEMENT, timeouts), txn, out) {

@@ -311,6 +311,9 @@ impl Node {
             }
         }
         self.repeat_calls(out);
+        for number in self.commits.owed_announcements(self.now) {
+            self.announce(number, None, out);
+        }
         self.give_commits_up(out);
         let interval = IDLE_TIMEOUTS * self.options.raft.election_timeout_ticks;
         for group in self.agenda.take_idle(self.now, interval) {

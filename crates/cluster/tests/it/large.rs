@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cluster::{Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
+use cluster::{CALLS, Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
 use raft::{ReplicaId, Role, Ticks};
 
 use crate::nodes::{Nodes, SECOND, five, five_with, key};
@@ -69,6 +69,20 @@ fn a_large_part_that_is_lost_gets_its_time_again() {
         nodes.wire.extend(again);
         assert_commits_within(&mut nodes, 100);
     }
+}
+
+/// Each was announced to all groups: 10,000 messages for 200 shards, when a node stopped.
+#[test]
+fn parts_that_are_repeated_together_share_their_announcement() {
+    const ANNOUNCEMENT: u8 = 7;
+    let (mut nodes, _) = send(Request::CommitAtOnce, 1, 1);
+    nodes.wire.retain(|(group, ..)| *group != CALLS);
+    nodes.held_above = 0;
+    let sent = (0..100).map(|_| long_calls_after(&mut nodes, 10));
+    let counts = sent.map(|sent| sent.iter().filter(|it| it.3[0] == ANNOUNCEMENT).count());
+    // To both groups for the first part, and to its own for the second. Later to both, because the
+    // other may have had no leader.
+    assert_eq!(Vec::from_iter(counts.filter(|count| *count > 0).take(2)), [3, 2]);
 }
 
 #[test]
