@@ -78,6 +78,15 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         let patient = Options::new().open(&url).await.unwrap();
         patient.execute(Batch::new().put(&keys, "f", "1").put(&keys, "z", "1")).await.unwrap();
 
+        // The rollback after this conflict failed, so the client repeated it for half a minute.
+        let mut txn = patient.begin();
+        txn.get_for_update(&keys, "f").await.unwrap();
+        txn.get(&keys, "ff").await.unwrap();
+        patient.put(&keys, "ff", "1").await.unwrap();
+        let lost = tokio::time::timeout(Duration::from_secs(20), txn.get_for_update(&keys, "ff"));
+        assert!(lost.await.expect("the rollback is answered").unwrap_err().is_retryable());
+        drop(txn);
+
         // The first key that was due kept all later ones alive.
         let ended = tokio::time::timeout(Duration::from_secs(60), async {
             while db.get(&keys, "y").await.ok() != Some(None) {
@@ -114,6 +123,7 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
             let listed = bed.holm(&["--db", &url, "cluster", "transactions"], b"");
             String::from_utf8(listed.out).unwrap()
         };
+        let read = Vec::from_iter((0..40).map(|number| format!("a{number}")));
         for _ in 0..3 {
             nodes[3] = node(&bed, "n4", &[]);
             let is_back = tokio::time::timeout(Duration::from_secs(60), async {
@@ -121,10 +131,19 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
             });
             is_back.await.expect("the shard goes on");
             await_status(false);
+            let given = patient.transact(async |txn| {
+                for (key, seconds) in read.iter().map(|key| (&key[..], 4)).chain([("yy", 5)]) {
+                    txn.put(&keys, key, "1")?;
+                    txn.set_lifetime(&keys, key, Duration::from_secs(seconds)).await?;
+                }
+                Ok(())
+            });
+            given.await.unwrap();
             nodes[3].signal("-KILL");
             nodes[3].wait();
             // Its record belongs beside "r", and was written by the shard of "a".
             let batch = Batch::new().delete_range(&keys, "r".."r").put(&keys, "a", "1");
+            let batch = read.iter().fold(batch, |batch, key| batch.get(&keys, key));
             assert!(db.execute(batch).await.is_err());
             if blocking().contains("default/a") {
                 break;
@@ -143,6 +162,13 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         bed.ok(&["--db", &url, "put", "b", "1"]);
         let told = tokio::time::timeout(Duration::from_secs(60), watch.next_change()).await;
         assert_eq!(told.expect("the watch goes on").unwrap().changes[0].key, "b");
+        // Each attempt to end the keys that it has read waited for it, and so did all later keys.
+        let ended = tokio::time::timeout(Duration::from_secs(60), async {
+            while db.get(&keys, "yy").await.ok() != Some(None) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+        ended.await.expect("the other lifetime ends");
         let text = blocking();
         assert!(text.contains("blocks its keys, such as default/a"), "{text}");
         let said = checkpoint();

@@ -417,7 +417,10 @@ impl Database for Gateway {
         let locking = self.lockers.locking_in(&id);
         let is_its =
             |led: &Led| locking.contains(&led.place.shard) || led.service.sessions.has(&id);
-        self.ask_any(&head, asked, |led| is_its(led).then_some(Share::Whole)).await?;
+        // The locks of a shard end with its leader; those at a new one that is not known here end
+        // with their lease. But a node that leads no shard may be cut off.
+        let leads = self.shards().iter().any(|shard| matches!(shard.at, super::At::Here(_)));
+        self.ask_any(&head, asked, leads, |led| is_its(led).then_some(Share::Whole)).await?;
         Ok(Response::new(RollbackResponse {}))
     }
 

@@ -174,7 +174,7 @@ impl Gateway {
             Some(Share::Part(KeepAliveRequest { transactions, ..Default::default() }))
         };
         let mut is_alive = vec![true; all.len()];
-        for (shard, answer) in self.ask_any(head, asked, share_of).await? {
+        for (shard, answer) in self.ask_any(head, asked, false, share_of).await? {
             let part = shard.and_then(|shard| parts.get(&shard));
             let ended = answer.is_alive.iter().enumerate().filter(|(_, is_alive)| !**is_alive);
             for at in ended.filter_map(|(at, _)| part.map_or(Some(at), |it| it.get(at).copied())) {

@@ -461,16 +461,18 @@ impl Gateway {
 
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
     /// must not hold up the others. Each node gets it once, and gives each shard that it leads what
-    /// `share_of` returns. The answers of those come with the numbers of their shards.
+    /// `share_of` returns. The answers of those come with the numbers of their shards. Without any
+    /// answer, a shard without a leader makes it fail, unless it `skips_unled`.
     async fn ask_any<M: Asked>(
         &self,
         head: &Head,
         mut message: M,
+        skips_unled: bool,
         mut share_of: impl FnMut(&Led) -> Option<Share<M>>,
     ) -> Answered<Vec<(Option<u64>, M::Answer)>> {
         // Earlier programs send a call for each shard.
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
-        let (mut has_unled, mut asked) = (false, Vec::new());
+        let (mut has_unled, mut asked) = (skips_unled, Vec::new());
         for shard in self.named(named) {
             let part = match &shard.at {
                 _ if named != 0 => Some(Share::Whole),

@@ -35,6 +35,9 @@ const _: () = assert!(2 * KEYS_AT_ONCE < base::limits::TRANSACTION_SHARDS_MAX);
 /// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
 const READ_TIME: Duration = Duration::from_secs(2);
 
+/// A commit that loses after this time has waited for such a transaction, which has read a key.
+const WAITED_TIME: Duration = Duration::from_secs(1);
+
 /// How far back rows are looked at that were not due before: clocks differ, and commits take time.
 const SLACK_MS: u64 = 60_000;
 
@@ -62,8 +65,8 @@ pub(crate) struct Ending {
     undecided: Undecided,
 }
 
-/// Due keys whose reads have waited in vain, and since when. While a shard is stopped they are
-/// passed over, or each search would wait for all of them.
+/// Due keys whose reads or deletions have waited in vain, and since when. While a shard is stopped
+/// they are passed over, or each search would wait for all of them.
 #[derive(Default)]
 struct Undecided {
     keys: HashMap<Bytes, Instant>,
@@ -121,7 +124,7 @@ impl Gateway {
         } else {
             undecided.forget_oldest();
         }
-        let mut stuck = Stuck { keys: 0, shards: HashSet::new(), undecided, why: None };
+        let mut stuck = Stuck::new(undecided);
         let (mut is_more, mut has_read_all) = (false, true);
         for shard in self.shards()[within].iter().filter(led) {
             let At::Here(led) = &shard.at else { continue };
@@ -176,8 +179,11 @@ impl Gateway {
             match (self.try_end(head, rows, now, due, stuck).await?, due) {
                 (Ok(()), _) => {}
                 // The next search meets it again.
-                (Err(None), [_]) => {}
-                (Err(Some(why)), [one]) => stuck.add(self.shards_of(one, rows), why),
+                (Err(Lost::Conflict), [_]) => {}
+                (Err(Lost::Waited), [one]) => stuck.add_undecided(one),
+                (Err(Lost::Failed(why)), [one]) => stuck.add(self.shards_of(one, rows), why),
+                // Each half would wait again, one after the other.
+                (Err(Lost::Waited), _) => self.end_each(head, rows, now, due, stuck).await?,
                 (Err(_), _) => {
                     let (some, others) = due.split_at(due.len() / 2);
                     self.end(head, rows, now, some, stuck).await?;
@@ -186,6 +192,29 @@ impl Gateway {
             }
             Ok(())
         })
+    }
+
+    /// Deletes each key in a transaction of its own, many at once.
+    async fn end_each(
+        &self,
+        head: &Head,
+        rows: KeyspaceId,
+        now: Now,
+        due: &[Due],
+        stuck: &mut Stuck<'_>,
+    ) -> Answered<()> {
+        let due = Vec::from_iter(due.iter().filter(|it| !stuck.has(it, self.shards_of(it, rows))));
+        for some in due.chunks(READS_AT_ONCE) {
+            let mut found = Vec::from_iter(some.iter().map(|_| Undecided::default()));
+            let mut each = Vec::from_iter(found.iter_mut().map(Stuck::new));
+            let mut ends = Vec::new();
+            for (one, own) in some.iter().zip(&mut each) {
+                ends.push(self.end(head, rows, now, std::slice::from_ref(*one), own));
+            }
+            join_all(ends).await.into_iter().collect::<Answered<()>>()?;
+            each.into_iter().for_each(|own| stuck.extend(own));
+        }
+        Ok(())
     }
 
     /// Returns the lifetime of a key with a due row, and true if that row ends it.
@@ -210,8 +239,7 @@ impl Gateway {
         [shard_of(&due.key), shard_of(&rows.encode(&row_by_key(&due.key)))]
     }
 
-    /// Deletes keys in one transaction. The inner error is why that has failed; `None` for a
-    /// conflict.
+    /// Deletes keys in one transaction. The inner error is why that has failed.
     async fn try_end(
         &self,
         head: &Head,
@@ -219,12 +247,9 @@ impl Gateway {
         now: Now,
         due: &[Due],
         stuck: &mut Stuck<'_>,
-    ) -> Answered<Result<(), Option<Status>>> {
+    ) -> Answered<Result<(), Lost>> {
         let shards_of = |due: &Due| self.shards_of(due, rows);
-        let is_stuck = |it: &Due| {
-            stuck.shards.contains(&shards_of(it)) || stuck.undecided.keys.contains_key(&it.key)
-        };
-        let asked: Vec<_> = due.iter().filter(|it| !is_stuck(it)).collect();
+        let asked: Vec<_> = due.iter().filter(|it| !stuck.has(it, shards_of(it))).collect();
         stuck.keys += due.len() - asked.len();
         if asked.is_empty() {
             return Ok(Ok(()));
@@ -283,12 +308,23 @@ impl Gateway {
             commit.reads.add_point(rows.encode(&by_key).into());
         }
         commit.anchor = commit.writes.entries().next().map(|(key, _)| key.clone());
+        let began = Instant::now();
         Ok(match self.drive(commit, &touched.all()?).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(lost)) => Err((!lost.error.is_retryable()).then(|| failed(&lost.error))),
-            Err(status) => Err(Some(status)),
+            Ok(Err(lost)) if !lost.error.is_retryable() => Err(Lost::Failed(failed(&lost.error))),
+            Ok(Err(_)) if began.elapsed() >= WAITED_TIME => Err(Lost::Waited),
+            Ok(Err(_)) => Err(Lost::Conflict),
+            Err(status) => Err(Lost::Failed(status)),
         })
     }
+}
+
+/// Why a transaction has not deleted its keys.
+enum Lost {
+    Conflict,
+    /// A conflict after [`WAITED_TIME`].
+    Waited,
+    Failed(Status),
 }
 
 /// The keys that a search could not read or delete. They keep no others from ending.
@@ -300,7 +336,27 @@ struct Stuck<'u> {
     why: Option<Status>,
 }
 
-impl Stuck<'_> {
+impl<'u> Stuck<'u> {
+    fn new(undecided: &'u mut Undecided) -> Stuck<'u> {
+        Stuck { keys: 0, shards: HashSet::new(), undecided, why: None }
+    }
+
+    fn has(&self, due: &Due, shards: [u64; 2]) -> bool {
+        self.shards.contains(&shards) || self.undecided.keys.contains_key(&due.key)
+    }
+
+    fn add_undecided(&mut self, due: &Due) {
+        self.keys += 1;
+        self.undecided.keys.insert(due.key.clone(), Instant::now());
+    }
+
+    fn extend(&mut self, other: Stuck<'_>) {
+        self.keys += other.keys;
+        self.shards.extend(other.shards);
+        self.undecided.keys.extend(other.undecided.keys.drain());
+        self.why = other.why.or(self.why.take());
+    }
+
     fn add(&mut self, shards: [u64; 2], why: Status) {
         self.keys += 1;
         let concerns_few = matches!(why.code(), Code::DataLoss | Code::DeadlineExceeded);
