@@ -18,6 +18,11 @@ use crate::version::Version;
 use crate::wal;
 use crate::{Error, Result, Verified};
 
+/// References of a table to each value file that the background check follows. They show that it is
+/// the right file; both have checksums. All would be a random read for each 20 bytes of the table,
+/// with no compaction on that thread meanwhile.
+const SCRUBBED_REFERENCES: u64 = 2;
+
 impl Engine {
     /// Reads everything on disk and checks it. Reads, writes, flushes and compactions continue
     /// meanwhile: the tables of one view are checked.
@@ -39,7 +44,7 @@ impl Engine {
         };
         let mut verified = Verified::default();
         for table in version.tables() {
-            verify_table(self.directory.disk(), path, &table.meta, &mut verified)?;
+            verify_table(self.directory.disk(), path, &table.meta, u64::MAX, &mut verified)?;
         }
         for values in version.values().iter() {
             verify_values(disk, path, values.meta(), &mut verified)?;
@@ -88,7 +93,7 @@ impl Engine {
         let (version, verified) = (self.version(), &mut Verified::default());
         let (disk, path) = (self.directory.disk(), self.directory.path());
         if let Some(table) = version.tables().find(|table| table.meta.number == number) {
-            return verify_table(disk, path, &table.meta, verified);
+            return verify_table(disk, path, &table.meta, SCRUBBED_REFERENCES, verified);
         }
         let values = version.values().iter().find(|values| values.meta().number == number);
         values.map_or(Ok(()), |values| verify_values(&**disk, path, values.meta(), verified))
@@ -129,10 +134,12 @@ pub(super) fn file_numbers(version: &Version) -> impl Iterator<Item = u64> {
     version.tables().map(|table| table.meta.number).chain(values)
 }
 
+/// Checks a table, and so many of its references to each value file.
 fn verify_table(
     disk: &Arc<dyn Disk>,
     path: &Path,
     meta: &TableMeta,
+    references_max: u64,
     verified: &mut Verified,
 ) -> Result<()> {
     let path_of = |file: FileId| path.join(TABLES_FOLDER).join(file.name());
@@ -153,11 +160,13 @@ fn verify_table(
     if files.is_empty() {
         return Ok(());
     }
-    let mut scan = table.scan(KeyRange::all());
+    let (mut scan, mut checked) = (table.scan(KeyRange::all()), vec![0; files.len()]);
     while let Some(entry) = scan.next()? {
         if let Stored::Apart(handle) = entry.value
             && let Ok(at) = files.binary_search_by_key(&handle.file, |file| file.meta().number)
+            && checked[at] < references_max
         {
+            checked[at] += 1;
             files[at].check(entry.key, handle)?;
         }
     }

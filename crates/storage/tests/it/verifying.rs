@@ -177,3 +177,18 @@ fn tables_are_checked_in_turn() {
     assert_matches!(found, Err(Error::Damaged { path, .. }) if path == tables[2]);
     engine.scrub_next(u64::MAX).unwrap();
 }
+
+/// It read the head of each value, while no compaction ran on its thread.
+#[test]
+fn the_background_check_of_a_table_does_not_read_each_large_value() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    (1..=300).for_each(|raw| _ = put(&engine, raw, &format!("key {raw}"), &[7; 5000]));
+    flush(&engine, 300).unwrap();
+    assert_eq!(engine.verify().unwrap().value_files, 1);
+    let table = tables(&disk)[0].file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    disk.count_reads(true);
+    let before = disk.operations();
+    engine.scrub(table).unwrap();
+    assert!(disk.operations() - before < 50, "{} reads", disk.operations() - before);
+}
