@@ -7,7 +7,7 @@
 //!   unfinished/ID.json       how far a backup has come that is not a set yet
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -330,15 +330,16 @@ impl Backups {
                 Ok::<_, Error>(set.map(|set| (file, set)))
             });
             // Most sets have the same keyspaces, and share the list.
-            let newest = known.sets.values().next_back();
-            let mut last = newest.map(|set| Arc::clone(&set.keyspaces)).unwrap_or_default();
+            let lists = known.sets.values().map(|set| (set.keyspaces.as_ptr().addr(), set));
+            let lists = BTreeMap::from_iter(lists).into_values().map(|set| set.keyspaces.clone());
+            let mut lists = HashSet::<Arc<[_]>>::from_iter(lists);
             let mut read = stream::iter(read).buffered(AT_ONCE);
             while let Some(found) = read.try_next().await? {
                 let Some((file, mut set)) = found else { continue };
-                if set.keyspaces != last {
-                    last = set.keyspaces;
+                match lists.get(&set.keyspaces) {
+                    Some(same) => set.keyspaces = Arc::clone(same),
+                    None => _ = lists.insert(Arc::clone(&set.keyspaces)),
                 }
-                set.keyspaces = Arc::clone(&last);
                 known.sets.insert(file, set);
             }
             if known.confirm(&names) {
@@ -612,4 +613,26 @@ fn check_format(place: &str, format: u32) -> Result<()> {
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     to_digits(digest.as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::set::tests::set;
+    use crate::set::{Kind, Space};
+
+    /// Only neighbours did, and the names of sets are random: a month of them took gigabytes.
+    #[tokio::test]
+    async fn sets_with_the_same_keyspaces_share_their_list() {
+        let folder = tempfile::tempdir().unwrap();
+        let backups = Backups::open_or_create(folder.path().to_str().unwrap(), None).await.unwrap();
+        for through in 1..=6 {
+            let space = Space { name: (through % 2).to_string(), buckets: None };
+            let set = Set { keyspaces: [space].into(), ..set(Kind::Full, 0, through) };
+            backups.write(&format!("{SETS}/{}.json", set.id), &set).await.unwrap();
+        }
+        let sets = backups.named_sets(BTreeMap::new()).await.unwrap();
+        let lists = BTreeSet::from_iter(sets.iter().map(|(_, set)| set.keyspaces.as_ptr()));
+        assert_eq!((sets.len(), lists.len()), (6, 2));
+    }
 }

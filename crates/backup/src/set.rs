@@ -72,7 +72,7 @@ pub struct Set {
 }
 
 /// A keyspace of a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Space {
     pub(crate) name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
