@@ -1,8 +1,8 @@
 //! A commit waits for the locks that others hold on its written keys, in passes over them.
 //!
-//! A pass that has waited is followed by another, because locks may have been taken behind it. But
-//! there are only a few: steady lockers would hold a large commit up for good, and correctness does
-//! not depend on locks.
+//! If the commit is polled, a pass that has waited is followed by another, because locks may have
+//! been taken behind it. But there are only a few: steady lockers would hold a large commit up for
+//! good, and correctness does not depend on locks.
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -24,9 +24,9 @@ pub(super) struct LockPass {
 }
 
 impl Transaction {
-    /// Waits for all locks that are in the way of its commit.
+    /// Makes a single pass, which takes locks in the order of their keys.
     pub(super) fn wait_for_locks(&mut self) -> Result<()> {
-        self.lock_pass = LockPass::default();
+        self.lock_pass = LockPass { from: None, passes: PASSES_MAX - 1 };
         while let Some(key) = self.lock_to_wait_for() {
             self.lock(&key)?;
         }
