@@ -3,6 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use holm_client::{Batch, Options, WatchFrom};
+use protocol::v1::database_client::DatabaseClient;
+use protocol::v1::{RollbackRequest, TxnId};
 
 use crate::bed::Bed;
 use crate::cluster::{five, node, wait_for};
@@ -78,14 +80,13 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         let patient = Options::new().open(&url).await.unwrap();
         patient.execute(Batch::new().put(&keys, "f", "1").put(&keys, "z", "1")).await.unwrap();
 
-        // The rollback after this conflict failed, so the client repeated it for half a minute.
-        let mut txn = patient.begin();
-        txn.get_for_update(&keys, "f").await.unwrap();
-        txn.get(&keys, "ff").await.unwrap();
-        patient.put(&keys, "ff", "1").await.unwrap();
-        let lost = tokio::time::timeout(Duration::from_secs(20), txn.get_for_update(&keys, "ff"));
-        assert!(lost.await.expect("the rollback is answered").unwrap_err().is_retryable());
-        drop(txn);
+        // No shard has a session after it has found a conflict over a lock. The rollback failed
+        // then, and the client repeated it for half a minute.
+        let address = format!("http://{}", nodes[0].address);
+        let endpoint = tonic::transport::Endpoint::from_shared(address).unwrap();
+        let mut raw = DatabaseClient::new(endpoint.connect().await.unwrap());
+        let id = TxnId { start: patient.now().await.unwrap().raw(), home: 1, nonce: 1 };
+        raw.rollback(RollbackRequest { id: Some(id), ..Default::default() }).await.unwrap();
 
         // The first key that was due kept all later ones alive.
         let ended = tokio::time::timeout(Duration::from_secs(60), async {
