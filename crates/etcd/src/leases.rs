@@ -240,7 +240,7 @@ impl Leases {
             let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
             let read = |id| read_rows(&store, id);
             if follows && has_shards() {
-                // When the leader does. A little later, it could not tell that a shard was away.
+                // Reads as early as the leader: a second later, a shard that was away may be back.
                 let mut checks = Checks::new(&self, self.unread(self.due(newest, Duration::ZERO)));
                 while checks.next(read).await.is_some() {}
             }

@@ -229,12 +229,13 @@ impl Watch {
     fn changes_of(&self, commit: &Commit) -> Vec<Change> {
         let (writes, mut changes) = (&commit.writes, Vec::new());
         let mut add = |key: &Bytes, value: &Option<Bytes>| {
-            let value = value.as_deref().map(Bytes::copy_from_slice);
-            changes.push(Change { key: key::user_key(key), value });
+            if self.queue.contains(key) {
+                let value = value.as_deref().map(Bytes::copy_from_slice);
+                changes.push(Change { key: key::user_key(key), value });
+            }
         };
         if writes.len() <= WALKED_WRITES_MAX {
-            let watched = writes.entries().filter(|(key, _)| self.queue.contains(key));
-            watched.for_each(|(key, value)| add(key, value));
+            writes.entries().for_each(|(key, value)| add(key, value));
         } else {
             for range in self.queue.ranges() {
                 let mut passed = None;

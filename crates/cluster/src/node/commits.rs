@@ -110,8 +110,9 @@ struct Open {
     longer: u64,
     /// When it is given up.
     until: Ticks,
-    /// Until then it is not announced to all its groups again, and whether that is due then.
+    /// The earliest time of its next announcement to all groups.
     announces_from: Ticks,
+    /// A part was repeated before that time, so the announcement is due then.
     owes_announcement: bool,
 }
 
@@ -146,8 +147,8 @@ impl Commits {
         self.open.get(&number).map_or(0, |open| open.longer)
     }
 
-    /// Returns the name of a large transaction, and a key of each group that is to hear of it. For
-    /// some ticks after all have, that is only the `repeated` one, and the others follow then.
+    /// Returns the name of a large transaction, and a key of each group to announce it to now.
+    /// Within `ticks` of the last announcement to all groups, that is only the `repeated` key.
     pub(super) fn take_announced(
         &mut self,
         number: u64,

@@ -50,7 +50,8 @@ impl Numbers {
                 number.await
             }
         };
-        let lost = || Error::Server { what: "internal error: a worker panicked".into() };
+        let lost =
+            || Error::Server { what: "a worker panicked: see the log, and ask again".into() };
         number.unwrap_or_else(|_| Err(NoNumber::Failed(lost())))
     }
 }

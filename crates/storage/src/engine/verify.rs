@@ -18,9 +18,9 @@ use crate::version::Version;
 use crate::wal;
 use crate::{Error, Result, Verified};
 
-/// References of a table to each value file that the background check follows. They show that it is
-/// the right file; both have checksums. All would be a random read for each 20 bytes of the table,
-/// with no compaction on that thread meanwhile.
+/// References of a table to each value file that the background check follows. A few show that it
+/// is the right file, and checksums cover the rest. To follow all would take a random read for each
+/// 20 bytes of the table, while no compaction runs on that thread.
 const SCRUBBED_REFERENCES: u64 = 2;
 
 impl Engine {

@@ -21,7 +21,7 @@ pub(crate) struct WatchSet {
     by_key: RangeIndex,
     /// Those of a part of a hashed keyspace.
     by_user_key: RangeIndex,
-    /// The further buckets of those together: to ask one may take a search in each.
+    /// The sum of their [`further_buckets`]. To ask such a watch may take a search in each bucket.
     buckets: usize,
     /// The number of watches at which it looks for those without a reader.
     trim_at: usize,

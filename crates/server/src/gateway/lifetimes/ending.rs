@@ -35,7 +35,7 @@ const _: () = assert!(2 * KEYS_AT_ONCE < base::limits::TRANSACTION_SHARDS_MAX);
 /// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
 const READ_TIME: Duration = Duration::from_secs(2);
 
-/// A commit that loses after this time has waited for such a transaction, which has read a key.
+/// A deletion that conflicts only after this time has waited for a blocked reader of its key.
 const WAITED_TIME: Duration = Duration::from_secs(1);
 
 /// How far back rows are looked at that were not due before: clocks differ, and commits take time.
