@@ -63,14 +63,18 @@ pub(crate) fn put_separator(out: &mut Vec<u8>, last: Position<'_>, next: Positio
     // Use the last position of a user key: then a seek for this key or a smaller one goes to the
     // left block at any timestamp, and that block has all its versions.
     match shorter_key(last.key, next.key) {
-        Some(key) => Position::new(&key, Timestamp::ZERO).encode(out),
+        Some((kept, raised)) => {
+            out.extend_from_slice(kept);
+            Position::new(&[raised], Timestamp::ZERO).encode(out);
+        }
         None if last.key < next.key => Position::new(last.key, Timestamp::ZERO).encode(out),
         None => last.encode(out),
     }
 }
 
-/// Returns a key between `last` and `next` that is shorter than `last`, if there is one.
-fn shorter_key(last: &[u8], next: &[u8]) -> Option<Vec<u8>> {
+/// Returns a key between `last` and `next` that is shorter than `last`, if there is one: a part of
+/// `last`, and one more byte. An allocation for each block had commits wait for the heap's lock.
+fn shorter_key<'k>(last: &'k [u8], next: &[u8]) -> Option<(&'k [u8], u8)> {
     let common = common_prefix(last, next);
     // Increment the first byte that can be incremented without reaching `next`, and cut after it.
     let raised = last.iter().enumerate().skip(common).find(|&(at, &byte)| {
@@ -79,9 +83,7 @@ fn shorter_key(last: &[u8], next: &[u8]) -> Option<Vec<u8>> {
         byte < 0xff && is_below
     });
     let (at, byte) = raised.filter(|&(at, _)| at + 1 < last.len())?;
-    let mut key = last.get(..at)?.to_vec();
-    key.push(byte + 1);
-    Some(key)
+    Some((last.get(..at)?, byte + 1))
 }
 
 #[cfg(test)]
