@@ -30,12 +30,14 @@ use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::{Lsn, segment_name};
 use crate::reserve::Reserve;
 use crate::sync::{
-    AtomicU64, Condvar, Mutex, MutexGuard, Ordering, current_thread, lock, park, wait,
+    AtomicU64, Condvar, Mutex, MutexGuard, Ordering, current_thread, lock, park, scheduler_time,
+    wait,
 };
 use crate::{Error, Result};
 
 mod batch;
 mod cached;
+mod company;
 mod gate;
 mod gather;
 mod held;
@@ -45,6 +47,7 @@ mod space;
 
 use batch::Batch;
 use cached::Manner;
+use company::Company;
 use gather::Losses;
 use queue::{Queue, WRITES_MAX};
 use space::Unwritten;
@@ -215,6 +218,7 @@ impl Wal {
             commits_taken: 0,
             served_last: 0,
             losses: Losses::default(),
+            company: Company::default(),
             failed: None,
             unwritten,
             active,
@@ -372,7 +376,7 @@ impl Wal {
     /// # Errors
     /// As [`Wal::sync_to`].
     pub fn sync_to_then(&self, position: Lsn, on_durable: &dyn Fn()) -> Result<()> {
-        let (mut is_listed, mut has_tried_again) = (false, false);
+        let (mut is_listed, mut has_tried_again, mut is_new) = (false, false, true);
         loop {
             if self.durable() >= position {
                 return Ok(());
@@ -392,6 +396,9 @@ impl Wal {
                 has_tried_again = true;
                 self.write_again(queue, on_durable);
                 continue;
+            }
+            if std::mem::take(&mut is_new) && position > queue.taken() {
+                queue.company.join();
             }
             // If our record is already being written, do not lead another write.
             if position > queue.taken() && queue.takes_leader() {
@@ -418,19 +425,22 @@ impl Wal {
     /// Takes the filling batch, writes it, and wakes the threads that waited for it.
     fn lead<'a>(&'a self, mut queue: MutexGuard<'a, Queue>, on_durable: &dyn Fn()) {
         queue.leading = true;
-        let mut queue = self.gather(queue);
+        let mut queue = self.await_company(self.gather(queue));
         queue.leading = false;
         // Meanwhile a write may have failed, or a record may have begun a segment, which has to
         // wait for the writes under way. Their end wakes a leader.
         if queue.failed.is_some() || !queue.unwritten.is_empty() || !queue.takes_leader() {
             return;
         }
-        let mut taken = queue.take(self.durable());
+        let (mut taken, threads) = (queue.take(self.durable()), queue.company.begin_write());
         drop(queue);
         if cfg!(mutant = "reports_before_the_write") {
             self.durable.store(taken.until.0, Ordering::Release);
         }
+        let began = scheduler_time();
         let written = self.write_batch(&mut taken);
+        let took = scheduler_time().saturating_sub(began);
+        lock(&self.queue).company.end_write(threads, took);
         let was_long = matches!(&taken.manner, Manner::Synced(segments) if segments.len() > 1);
         self.finish(taken, written, on_durable);
         if was_long {

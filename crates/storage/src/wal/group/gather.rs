@@ -1,10 +1,11 @@
 //! Before its write, a leader lets the threads whose commits were just acknowledged append their
 //! next ones, so that these share this write instead of waiting for the one after it.
 //!
-//! There is no timer: the leader yields the processor as long as that makes the batch grow, and a
-//! few times more. If no other thread is ready to run, that costs about a microsecond. But a thread
-//! that computes keeps the processor for milliseconds, which is many writes. So the time that is
-//! lost in this way has a budget, and leaders write at once while that is used up.
+//! The leader yields the processor as long as that makes the batch grow, and a few times more. If
+//! no other thread is ready to run, that costs about a microsecond. But a thread that computes
+//! keeps the processor for milliseconds, which is many writes. So the time that is lost in this way
+//! has a budget, and leaders write at once while that is used up. Threads that are woken on other
+//! processors come later: [`super::company`] waits for those.
 //!
 //! Clients behind a network come back too late for this: on a slow disk they form two groups that
 //! alternate, and a commit takes two writes. Holding a write back while commits arrive was measured
@@ -30,7 +31,7 @@ const LOST_SHARE: u32 = 32;
 const LOST_FREE: Duration = Duration::from_millis(5);
 const LOST_MAX: Duration = Duration::from_millis(50);
 
-/// The time that yields have lost to other work.
+/// The time that leaders have lost before their writes.
 #[derive(Default)]
 pub(super) struct Losses {
     /// When it is within its share again.
@@ -38,13 +39,16 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    fn allow_yield(&self, now: Duration) -> bool {
+    pub(super) fn allow_more(&self, now: Duration) -> bool {
         self.even_at <= now + LOST_FREE * LOST_SHARE
     }
 
     /// Takes a yield that has brought some commits.
-    fn add(&mut self, began: Duration, ended: Duration, commits: u64) {
-        let lost = ended.saturating_sub(began + YIELD_TIME + COMMIT_TIME * commits as u32);
+    fn add_yield(&mut self, began: Duration, ended: Duration, commits: u64) {
+        self.add(began, ended.saturating_sub(began + YIELD_TIME + COMMIT_TIME * commits as u32));
+    }
+
+    pub(super) fn add(&mut self, began: Duration, lost: Duration) {
         self.even_at = self.even_at.max(began) + lost.min(LOST_MAX) * LOST_SHARE;
     }
 }
@@ -57,14 +61,14 @@ impl Wal {
         }
         let wanted = queue.commits + queue.served_last;
         let (mut patience, mut now) = (PATIENCE, scheduler_time());
-        while patience > 0 && queue.commits < wanted && queue.losses.allow_yield(now) {
+        while patience > 0 && queue.commits < wanted && queue.losses.allow_more(now) {
             let (before, began) = (queue.commits, now);
             drop(queue);
             yield_now();
             now = scheduler_time();
             queue = lock(&self.queue);
             let commits = queue.commits - before;
-            queue.losses.add(began, now, commits);
+            queue.losses.add_yield(began, now, commits);
             patience = if commits > 0 { PATIENCE } else { patience - 1 };
         }
         queue
@@ -80,10 +84,10 @@ mod tests {
     fn yields(yielded: impl Fn(u32) -> (u64, u64)) -> u32 {
         let (mut losses, mut now, mut yields) = (Losses::default(), Duration::ZERO, 0);
         for write in 0..100_000 {
-            if losses.allow_yield(now) {
+            if losses.allow_more(now) {
                 let (began, (micros, commits)) = (now, yielded(write));
                 now += Duration::from_micros(micros);
-                losses.add(began, now, commits);
+                losses.add_yield(began, now, commits);
                 yields += 1;
             }
             now += Duration::from_micros(100);

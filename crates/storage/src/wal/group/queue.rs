@@ -60,6 +60,7 @@ pub(super) struct Queue {
     pub(super) commits_taken: u64,
     pub(super) served_last: u64,
     pub(super) losses: super::Losses,
+    pub(super) company: super::Company,
     /// The error that made the log fail, if any.
     pub(super) failed: Option<String>,
     /// Batches waiting for space on the disk.
