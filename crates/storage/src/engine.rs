@@ -60,6 +60,7 @@ mod adapt;
 mod balance;
 mod bulk;
 mod by_hand;
+mod calm;
 mod changes;
 mod checkpoint;
 mod compact;
@@ -123,6 +124,7 @@ pub use stats::{EngineStats, LevelStats, ValueStats};
 pub use versions::Place;
 
 use balance::Balance;
+use calm::Calm;
 use compact::Compactions;
 use gaps::Gaps;
 use recovery::Full;
@@ -171,6 +173,7 @@ pub struct Engine {
     rows: RowCache,
     gaps: Gaps,
     balance: Mutex<Balance>,
+    calm: Mutex<Calm>,
     memory: MemoryOptions,
     compaction: CompactionOptions,
     log_bytes_max: u64,
@@ -318,7 +321,7 @@ impl Engine {
         self.counters.user_bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
         let active = self.view.load().active.clone();
         if end.0 >= self.next_look.load(Ordering::Relaxed) {
-            self.look_at_size(&active, end);
+            self.look_at_size(active.memory_bytes() + payload.len(), end);
         }
         Ok((begin, end, active))
     }
@@ -330,9 +333,10 @@ impl Engine {
         self.gaps.cut(puts.map(|(key, _)| key));
     }
 
-    /// Checks whether the active memtable is full, and sets the position of the next check.
-    fn look_at_size(&self, active: &Memtable, end: Lsn) {
-        let room = self.seal_bytes().saturating_sub(active.memory_bytes());
+    /// Checks whether the active memtable is full with so many bytes, and sets the position of the
+    /// next check.
+    fn look_at_size(&self, bytes: usize, end: Lsn) {
+        let room = self.seal_bytes().saturating_sub(bytes);
         let log_bytes = end.0.saturating_sub(self.active_start.load(Ordering::Relaxed));
         let log_room = self.log_bytes_max.saturating_sub(log_bytes);
         if room == 0 || log_room == 0 {

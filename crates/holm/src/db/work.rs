@@ -71,6 +71,7 @@ impl Inner {
             let keeps_space = engine.keeps_deleted_space(self.shard.visible()).unwrap_or(false);
             if keeps_space {
                 let _ = self.note_flush(self.shard.flush());
+                engine.give_log_back();
                 self.wake_compaction(0);
             }
         }

@@ -78,6 +78,13 @@ impl World {
         let engine = self.db.stats().engine;
         engine.table_bytes() + engine.values.bytes
     }
+
+    /// Returns the length of all files of the log.
+    fn log_bytes(&self) -> u64 {
+        let files = self.disk.files().into_iter();
+        let segments = files.filter(|(path, _)| path.extension().is_some_and(|it| it == "wal"));
+        segments.map(|(_, bytes)| bytes).sum()
+    }
 }
 
 #[test]
@@ -146,15 +153,10 @@ fn the_log_shrinks_to_its_shortest_segment_and_no_crash_on_the_way_loses_a_row()
         world.wait(25);
         world
     };
-    let log_bytes = |world: &World| -> u64 {
-        let files = world.disk.files().into_iter();
-        let segments = files.filter(|(path, _)| path.extension().is_some_and(|it| it == "wal"));
-        segments.map(|(_, bytes)| bytes).sum()
-    };
     let world = written();
-    let (bytes, begin) = (log_bytes(&world), world.disk.operations());
+    let (bytes, begin) = (world.log_bytes(), world.disk.operations());
     world.wait(10);
-    assert!(bytes > 128 << 10 && log_bytes(&world) == 8 << 10, "{bytes}, {}", log_bytes(&world));
+    assert!(bytes > 128 << 10 && world.log_bytes() == 8 << 10, "{bytes}, {}", world.log_bytes());
     for stop in begin..=world.disk.operations() {
         let world = written();
         world.disk.stop_at(stop);
@@ -166,6 +168,64 @@ fn the_log_shrinks_to_its_shortest_segment_and_no_crash_on_the_way_loses_a_row()
             assert_eq!(db.snapshot().scan(&rows, ..).count(), 101, "stopped at {stop}, {mode:?}");
         }
     }
+}
+
+/// Returns a database after a burst of 8 MiB, whose log is made of spare segments now.
+fn after_a_burst() -> World {
+    let options = Options::new().retention(Duration::from_secs(1)).memtable_bytes(16 << 20);
+    let world = World::on(SimDisk::new(), options.segment_bytes(64 << 10, 256 << 10));
+    world.wait(2);
+    (0..256).for_each(|number| world.put_each(32 << 10, [number]));
+    world.db.flush().unwrap();
+    assert!(world.log_bytes() > 4 << 20, "{}", world.log_bytes());
+    world
+}
+
+#[test]
+fn the_spare_segments_of_a_burst_go_with_its_deleted_rows() {
+    let world = after_a_burst();
+    world.db.transact(|txn| txn.delete_range(&world.rows, ..)).unwrap();
+    world.wait(10);
+    assert!(world.log_bytes() < 1 << 20, "{}", world.log_bytes());
+}
+
+/// Each write began the wait for the rest anew.
+#[test]
+fn only_fast_writes_keep_the_spare_segments_of_a_burst() {
+    for (value_bytes, are_kept) in [(100, false), (50 << 10, true)] {
+        let world = after_a_burst();
+        for number in 0..40 {
+            world.put_each(value_bytes, [1000 + number]);
+            world.wait(1);
+        }
+        assert_eq!(world.log_bytes() > 4 << 20, are_kept, "{}", world.log_bytes());
+    }
+}
+
+/// Its segment was used again, and stayed for good if the writes ended while it was the next one.
+#[test]
+fn the_long_segment_of_a_large_commit_goes_whenever_the_writes_end() {
+    for later in 0..12 {
+        let world = World::on(SimDisk::new(), Options::new().segment_bytes(32 << 10, 64 << 10));
+        world.put(1 << 20, 1);
+        for _ in 0..later {
+            world.put(20 << 10, 1);
+            world.db.flush().unwrap();
+            world.wait(1);
+        }
+        world.wait(40);
+        assert!(world.log_bytes() < 256 << 10, "{} after {later}", world.log_bytes());
+    }
+}
+
+/// The size was looked at before its rows were there, and next after much more log.
+#[test]
+fn a_commit_that_overfills_the_memtable_is_flushed_with_the_next_one() {
+    let world = World::on(SimDisk::new(), Options::new().memtable_bytes(1 << 20));
+    world.put(1 << 20, 4);
+    world.put(8, 1);
+    world.wait(1);
+    assert!(world.table_bytes() > 4 << 20, "{}", world.table_bytes());
 }
 
 #[test]

@@ -2,20 +2,23 @@
 
 use super::Engine;
 use super::balance::{Balance, Counted};
+use super::calm::Calm;
 use crate::Result;
 use crate::sync::{Ordering, lock};
 
 impl Engine {
     /// Adapts the caches to the load, once a second: as [`Engine::follow_reads`], and lends them
     /// the memory of unused memtables while there are no writes. Returns true if much memory was
-    /// freed in small pieces, so that the allocator should return it.
+    /// freed in small pieces, or the database has come to rest, so that the allocator should return
+    /// what is free.
     pub fn balance_caches(&self) -> bool {
         self.follow_reads();
-        let written = self.writes();
-        let mut balance = lock(&self.balance);
-        let is_idle = balance.is_idle(written) && !self.wants_flush();
+        let (written, logged) = (self.writes(), self.wal.next());
+        let mut calm = lock(&self.calm);
+        calm.look(written, logged);
+        let is_idle = calm.is_quiet() && !self.wants_flush();
         self.tables.account_writes(!is_idle);
-        self.tables.has_returned_memory()
+        self.tables.has_returned_memory() || calm.has_come_to_rest()
     }
 
     /// Returns a number that rises with each write of rows. Not the end of the log: a cluster
@@ -45,17 +48,29 @@ impl Engine {
 
     /// Returns true if nothing was written for long, and not because the disk is full.
     pub(super) fn is_at_rest(&self) -> bool {
-        lock(&self.balance).is_at_rest() && !self.is_short_of_space()
+        lock(&self.calm).is_at_rest() && !self.is_short_of_space()
     }
 
-    /// Gives back the space of the log that only writers need, if the database is idle, and cuts
-    /// the reserve. Returns true if the log had any; compactions may have more to do then, too.
+    /// Gives back the space of the log that only fast writers need, and cuts the reserve if the
+    /// database is idle. Returns true if the log had any; compactions may have more to do then.
     pub fn rest(&self) -> bool {
         if self.is_read_only || !self.is_at_rest() {
-            return false;
+            return self.remove_spares_if(Calm::is_slow);
         }
         self.sized_reserve().shrink_to(self.tables.live_bytes(), self.apart_bytes());
         self.remove_spares(0)
+    }
+
+    /// Gives back the spare segments of the log after a flush for [`Engine::keeps_deleted_space`],
+    /// unless writes go on.
+    pub fn give_log_back(&self) {
+        self.remove_spares_if(Calm::is_quiet);
+    }
+
+    /// On a full disk they stay: there may be no space for new ones.
+    fn remove_spares_if(&self, is_calm: fn(&Calm) -> bool) -> bool {
+        let is_calm = is_calm(&lock(&self.calm));
+        is_calm && !self.is_read_only && !self.is_short_of_space() && self.remove_spares(0)
     }
 
     /// Has the log of an idle database go on in a short segment. Returns true if it has left a long

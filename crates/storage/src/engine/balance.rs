@@ -30,13 +30,6 @@ use crate::cache::CacheStats;
 /// Number of units into which the cache memory is divided.
 const WHOLE: usize = 64;
 
-/// Checks in a row without a write, one a second, after which blocks may use the memory of
-/// memtables.
-const QUIET_LOOKS_MIN: u32 = 5;
-
-/// The same for giving disk space back. That costs writes, and is not for a pause between bursts.
-const REST_LOOKS_MIN: u32 = 30;
-
 /// Largest share of rows. Blocks need the rest, because each has to be read once.
 const SHARE_MAX: i32 = 62;
 
@@ -132,10 +125,6 @@ pub(super) struct Balance {
     glanced: Counted,
     /// The capacity last returned for rows, in bytes.
     row_bytes: usize,
-    /// The count of writes at the last check, and the number of checks in a row that found it
-    /// unchanged.
-    written: u64,
-    quiet_looks: u32,
 }
 
 impl Default for Balance {
@@ -152,8 +141,6 @@ impl Default for Balance {
             is_only_scanned: false,
             glanced: Counted::default(),
             row_bytes: 0,
-            written: 0,
-            quiet_looks: 0,
         }
     }
 }
@@ -169,24 +156,6 @@ impl Balance {
             self.row_bytes = bytes;
             bytes
         })
-    }
-
-    /// Records a count that each write raises. Returns true if it has not moved for several
-    /// checks, because a single check may fall between two commits.
-    pub(super) fn is_idle(&mut self, written: u64) -> bool {
-        self.quiet_looks = if self.written == written { self.quiet_looks + 1 } else { 0 };
-        self.written = written;
-        self.is_quiet()
-    }
-
-    /// Returns the result of the last call of [`Balance::is_idle`].
-    pub(super) fn is_quiet(&self) -> bool {
-        self.quiet_looks >= QUIET_LOOKS_MIN
-    }
-
-    /// Returns true if it has not moved for much longer.
-    pub(super) fn is_at_rest(&self) -> bool {
-        self.quiet_looks >= REST_LOOKS_MIN
     }
 
     /// Evaluates the counters, and changes the share when a measurement is complete. `enough`

@@ -312,6 +312,7 @@ pub(super) fn open(
         manifest: Mutex::new(manifest),
         rows: RowCache::new(0),
         balance: Mutex::default(),
+        calm: Mutex::default(),
         gaps: Gaps::new(memory.gap_bytes()),
         tables,
         memory,

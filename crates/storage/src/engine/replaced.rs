@@ -66,7 +66,7 @@ impl Engine {
         }
         // Without writes, and with all versions past the retention, there is nothing to wait for.
         let is_all_past = replaced.until < visible && visible <= watermark;
-        let is_last_look = is_all_past && lock(&self.balance).is_quiet();
+        let is_last_look = is_all_past && lock(&self.calm).is_quiet();
         let is_time = is_last_look || watermark.wall_ms() >= replaced.next_ms;
         if self.is_read_only || watermark <= replaced.until || !is_time {
             return Ok(false);

@@ -131,8 +131,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Goes on in a segment of the shortest length if the active one is long, and returns true
-    /// then. A flush of everything releases the long one afterwards.
+    /// Goes on in a segment of the shortest length if the active or the prepared one is long, and
+    /// returns true then. A flush of everything releases the active one afterwards.
     ///
     /// # Errors
     /// The system's errors, `DiskFull` among them; the log continues in its active segment.
@@ -141,7 +141,8 @@ impl Wal {
         let is_usable = |queue: &Queue| queue.failed.is_none() && queue.unwritten.is_empty();
         let number = {
             let mut queue = lock(&self.queue);
-            let is_long = queue.active.file_bytes / LONG_FACTOR >= bytes;
+            let prepared_bytes = queue.prepared.as_ref().map_or(0, |it| it.file_bytes);
+            let is_long = queue.active.file_bytes.max(prepared_bytes) / LONG_FACTOR >= bytes;
             if !is_long || queue.preparing || !is_usable(&queue) {
                 return Ok(false);
             }
