@@ -122,6 +122,11 @@ impl Db {
         self.inner().shard.late_promises()
     }
 
+    /// Returns true if one of those parts reads or writes an engine key.
+    pub fn is_blocked(&self, key: &bytes::Bytes) -> bool {
+        self.late_promises().iter().any(|late| late.part.has_key(key))
+    }
+
     /// Returns the number of a keyspace, which may have a reserved name.
     pub fn id_of(&self, name: &str) -> Option<u32> {
         self.inner().names().find(name).map(|keyspace| keyspace.id())

@@ -7,7 +7,8 @@
 //! The nodes of a split database write and read the rows of the lifetimes themselves, in their form
 //! on disk. There the key of a request is that of a row; the empty key stands for the time by which
 //! lifetimes end, in milliseconds since 1970. A get in "/written/sessions" tells them when a key of
-//! "sessions" was written, without its value.
+//! "sessions" was written, without its value. One in "/blocked/sessions" waits for nothing, and has
+//! an empty value if a late commit in several shards blocks the key.
 //!
 //! A server without lifetimes refuses the whole transaction, because it has no such keyspace. If
 //! they were fields of their own, it would ignore them, and keep the keys for ever.
@@ -31,9 +32,22 @@ pub fn written_name(keyspace: &str) -> String {
     [WRITTEN, keyspace].concat()
 }
 
+/// Stands before the name of a keyspace in a get that asks whether its key is blocked.
+const BLOCKED: &str = "/blocked/";
+
+/// Returns the name under which gets in a keyspace tell only whether their key is blocked.
+pub fn blocked_name(keyspace: &str) -> String {
+    [BLOCKED, keyspace].concat()
+}
+
+/// Returns true for a name from [`blocked_name`].
+pub fn is_blocked_name(name: &str) -> bool {
+    name.starts_with(BLOCKED)
+}
+
 /// Returns the keyspace that a get reads, and whether it needs the value.
 pub fn read_keyspace(name: &str) -> (&str, bool) {
-    match name.strip_prefix(WRITTEN) {
+    match name.strip_prefix(WRITTEN).or_else(|| name.strip_prefix(BLOCKED)) {
         Some(keyspace) if keyspace != LIFETIMES => (keyspace, false),
         _ => (name, true),
     }
@@ -97,6 +111,7 @@ mod tests {
         assert_eq!(longest, Duration::from_millis(u64::MAX));
         assert!(from_text(b"-1").is_err());
         assert_eq!(read_keyspace(&written_name("a")), ("a", false));
+        assert_eq!(read_keyspace(&blocked_name("a")), ("a", false));
         assert_eq!(read_keyspace("a"), ("a", true));
         assert_ne!(read_keyspace(&written_name(LIFETIMES)).0, LIFETIMES);
         let refused = explain(Error::NoSuchKeyspace { name: LIFETIMES.into() });

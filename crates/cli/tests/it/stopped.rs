@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use holm_client::{Batch, Options, WatchFrom};
+use protocol::lifetimes::blocked_name;
 use protocol::v1::database_client::DatabaseClient;
-use protocol::v1::{RollbackRequest, TxnId};
+use protocol::v1::{GetRequest, RollbackRequest, TxnId};
 
 use crate::bed::Bed;
 use crate::cluster::{five, node, wait_for};
@@ -170,6 +171,13 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
             }
         });
         ended.await.expect("the other lifetime ends");
+        // The end of lifetimes asks for that, and waits for nothing.
+        for (key, is_blocked) in [("a", true), ("a7", true), ("b", false)] {
+            let keyspace = blocked_name("default");
+            let told =
+                raw.get(GetRequest { keyspace, key: key.into(), ..Default::default() }).await;
+            assert_eq!(told.unwrap().into_inner().value.is_some(), is_blocked, "{key}");
+        }
         let text = blocking();
         assert!(text.contains("blocks its keys, such as default/a"), "{text}");
         let said = checkpoint();

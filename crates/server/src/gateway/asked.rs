@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, once};
-use protocol::lifetimes::{LIFETIMES, read_keyspace};
+use protocol::lifetimes::{LIFETIMES, is_blocked_name, read_keyspace};
 use protocol::local::until_deposed;
 use protocol::v1::database_server::Database;
 use protocol::v1::*;
@@ -269,6 +269,7 @@ impl Asked for GetRequest {
         false => vec![read_keyspace(&asked.keyspace).0],
     }, {
         let id = id_of(read_keyspace(&asked.keyspace).0);
+        let id = id.filter(|_| !is_blocked_name(&asked.keyspace));
         id.map(|id| KeyRange::point(&id.encode(&asked.key))).into_iter().collect()
     });
 }

@@ -31,7 +31,7 @@ use holm::Error;
 use holm::lifetime_rows::{Now, check_key, row_by_key, row_by_time};
 use protocol::anchor::of_writes;
 use protocol::error::{kind_of, to_status};
-use protocol::lifetimes::{self, LIFETIMES, read_keyspace, written_name};
+use protocol::lifetimes::{self, LIFETIMES, blocked_name, read_keyspace, written_name};
 use protocol::v1::error::Kind;
 use protocol::v1::{
     CommitRequest, GetRequest, GetResponse, OpenKeyspaceRequest, ReadSet, Write, WriteSet,
@@ -270,6 +270,15 @@ impl Gateway {
     ) -> Answered<bool> {
         let row = self.read(head, LIFETIMES, row_by_time(due_ms, key), read_ts).await?;
         Ok(row.written_ts == given.written_ts && row.value.is_some_and(|it| now.has_marked(&it)))
+    }
+
+    /// Returns true if a late commit in several shards blocks an engine key. An older program
+    /// cannot tell, and a shard that does not answer will not let the key be read either.
+    async fn is_blocked(&self, head: &Head, key: &[u8]) -> bool {
+        let Some((id, key)) = base::key::decode(key) else { return false };
+        let Ok(Some(keyspace)) = self.name_of(id).await else { return false };
+        let told = self.read(head, &blocked_name(&keyspace), key.to_vec(), Timestamp::ZERO).await;
+        told.is_ok_and(|told| told.value.is_some())
     }
 
     /// Returns when the value of a key was written; 0 if it has none.

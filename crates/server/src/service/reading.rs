@@ -43,6 +43,13 @@ impl Service {
         check_key(&request.key)?;
         let (keyspace, needs_value) = lifetimes::read_keyspace(&request.keyspace);
         let keyspace = self.keyspace(keyspace)?;
+        if lifetimes::is_blocked_name(&request.keyspace) {
+            let is_blocked = self.db.is_blocked(&engine_key(&keyspace, &request.key));
+            return Ok(v1::GetResponse {
+                value: is_blocked.then(Bytes::new),
+                ..Default::default()
+            });
+        }
         self.load.note(|| Some(engine_key(&keyspace, &request.key)));
         let snapshot = self.snapshot(request.read_ts)?;
         let read = || match needs_value {

@@ -65,8 +65,8 @@ pub(crate) struct Ending {
     undecided: Undecided,
 }
 
-/// Due keys whose reads or deletions have waited in vain, and since when. While a shard is stopped
-/// they are passed over, or each search would wait for all of them.
+/// Due keys that are blocked, or have waited in vain, and since when. While a shard is stopped they
+/// are passed over, or each search would ask for all of them.
 #[derive(Default)]
 struct Undecided {
     keys: HashMap<Bytes, Instant>,
@@ -84,6 +84,10 @@ impl Undecided {
         all.sort_unstable_by_key(|(_, since)| *since);
         self.keys.extend(all.into_iter().skip(READS_AT_ONCE));
     }
+}
+
+fn undecided() -> Status {
+    Status::deadline_exceeded("a key is not decided")
 }
 
 fn is_recent(at: Option<Instant>, within: Duration) -> bool {
@@ -218,6 +222,10 @@ impl Gateway {
     }
 
     /// Returns the lifetime of a key with a due row, and true if that row ends it.
+    ///
+    /// # Errors
+    /// [`undecided`] if the key is blocked: its deletion would wait for seconds, and block all
+    /// others in its transaction meanwhile.
     async fn read_due(
         &self,
         head: &Head,
@@ -225,6 +233,9 @@ impl Gateway {
         now: Now,
         read_ts: Timestamp,
     ) -> Answered<(Option<Given>, bool)> {
+        if self.node.misses_a_shard() && self.is_blocked(head, &due.key).await {
+            return Err(undecided());
+        }
         let Some(given) = self.given(head, &due.key, read_ts).await? else {
             return Ok((None, false));
         };
@@ -263,11 +274,12 @@ impl Gateway {
         }
         let mut known = Vec::with_capacity(asked.len());
         for (due, given) in asked.into_iter().zip(answers) {
-            if given.is_err() {
-                stuck.undecided.keys.insert(due.key.clone(), Instant::now());
-            }
-            match given.unwrap_or_else(|_| Err(Status::deadline_exceeded("a key is not decided"))) {
+            match given.unwrap_or_else(|_| Err(undecided())) {
                 Ok(given) => known.push((due, given)),
+                Err(status) if status.code() == Code::DeadlineExceeded => {
+                    stuck.add_undecided(due);
+                    stuck.why = Some(status);
+                }
                 Err(status) => stuck.add(shards_of(due), status),
             }
         }
