@@ -259,6 +259,8 @@ pub(crate) struct DatabaseClock {
     first_stamp_offset_ms: AtomicI64,
     /// True if timestamps are the clock's time, and will be until it is set.
     is_plain: AtomicBool,
+    /// True in a cluster. Its timestamps also jump while one node leads, if a shard is recovered.
+    is_shared: AtomicBool,
     timeline: Mutex<Timeline>,
     /// Number of steps in the catalogue, dropped ones included.
     saved: AtomicU64,
@@ -274,6 +276,7 @@ impl DatabaseClock {
             first_offset_ms: 0,
             first_stamp_offset_ms: AtomicI64::new(i64::MIN),
             is_plain: AtomicBool::new(false),
+            is_shared: AtomicBool::new(false),
             timeline: Mutex::default(),
             saved: AtomicU64::new(0),
             saved_left_out: AtomicU64::new(0),
@@ -331,6 +334,9 @@ impl DatabaseClock {
             let from_ms = timeline.last().stamp_ms(before_ms).max(newest.wall_ms() + 1);
             timeline.push(Step { from_ms, after_ms: clock_ms, before_ms: Some(before_ms) });
         } else {
+            if self.is_shared.load(Relaxed) {
+                timeline.take_over(clock_ms, newest.wall_ms());
+            }
             timeline.compare(clock_ms, newest.wall_ms());
         }
         self.offset_ms.store(offset_ms, Relaxed);
@@ -379,6 +385,7 @@ impl DatabaseClock {
     pub(crate) fn load(&self, shard: &Shard, is_taken_over: bool) -> Result<()> {
         let prefix = catalogue().key(&[HOLD_PREFIX, STEP_PREFIX].concat());
         let (newest, snapshot) = (shard.visible(), shard.snapshot());
+        self.is_shared.store(is_taken_over, Relaxed);
         let mut timeline = self.timeline();
         for row in snapshot.scan(KeyRange::prefix(&prefix), Direction::Forward) {
             let row = row?;
@@ -547,6 +554,24 @@ mod tests {
                 let found = clock.find(shard.visible(), age).0.known(age).unwrap();
                 assert_eq!(found.wall_ms(), then_ms, "{election}");
             }
+        }
+    }
+
+    /// After the recovery of another shard, the clock was said to be set back.
+    #[test]
+    fn ages_stay_known_if_the_timestamps_of_a_cluster_jump_under_one_leader() {
+        let system = Arc::new(env::ManualClock::new(10 * HOUR_MS));
+        let disk = Arc::new(env::SimDisk::new());
+        let environment =
+            crate::Environment { disk, clock: system.clone(), ..crate::Environment::system() };
+        let db = crate::Options::new().open_in(environment, "db").unwrap();
+        let (clock, age) = (DatabaseClock::new(system.clone()), Duration::from_secs(15));
+        clock.load(&db.inner().shard, true).unwrap();
+        for _ in 0..2 {
+            system.advance(60_000);
+            let newest = Timestamp::from_parts(system.wall_ms() + 3000, 0);
+            let found = clock.find(newest, age).0.known(age).unwrap();
+            assert_eq!(found.wall_ms(), system.wall_ms() - 15_000);
         }
     }
 
