@@ -34,6 +34,9 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
 
+/// For so long, one node more than copies may be there only to replace another.
+const REPLACED_WITHIN: Duration = Duration::from_secs(30 * 60);
+
 /// What a shard may have before it is split.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
@@ -64,6 +67,19 @@ impl Limits {
     }
 }
 
+/// Since when there has been exactly one node more than copies.
+#[derive(Default)]
+struct OneMore(Option<Instant>);
+
+impl OneMore {
+    /// Returns the number of nodes that count for the first split. That makes all calls dearer,
+    /// and above a gigabyte no merge would undo it.
+    fn lasting(&mut self, nodes: usize, copies: usize, now: Instant) -> usize {
+        self.0 = (nodes == copies + 1).then(|| self.0.unwrap_or(now));
+        if self.0.is_some_and(|since| now - since < REPLACED_WITHIN) { copies } else { nodes }
+    }
+}
+
 /// Measures the shards that this node leads and splits those that are beyond the limits, as long as
 /// the node is there. Its data is in `directory`.
 pub(crate) async fn split_the_large(
@@ -73,7 +89,7 @@ pub(crate) async fn split_the_large(
     directory: PathBuf,
 ) {
     let (mut meter, mut busy) = (Meter::new(directory), Busy::default());
-    let mut looked_at = Instant::now();
+    let (mut looked_at, mut one_more) = (Instant::now(), OneMore::default());
     // The first keys of shards that could not be split, and when that was.
     let mut refused = BTreeMap::<Bytes, Instant>::new();
     loop {
@@ -83,11 +99,16 @@ pub(crate) async fn split_the_large(
         let passed = std::mem::replace(&mut looked_at, Instant::now()).elapsed();
         let led = meter.measure(&route, &node, passed).await;
         let nodes = node.status().members.len();
+        let lasting = one_more.lasting(nodes, limits.copies, looked_at);
         // A node by itself has no use for a second shard.
         if nodes < 2 {
             continue;
         }
-        let most = limits.bytes(if is_one_shard_with_etcd(&route) { 1 } else { nodes });
+        let most = limits.bytes(match &**route.now() {
+            _ if is_one_shard_with_etcd(&route) => 1,
+            Served::Here(_) => lasting,
+            _ => nodes,
+        });
         let large = largest(&led, &refused).filter(|(.., bytes)| *bytes > most);
         let done = led.into_iter().map(|shard| shard.done).collect();
         if let Some((done, at)) = busy.look(done, limits.calls_per_s.unwrap_or(u64::MAX)) {
@@ -157,7 +178,8 @@ async fn split_in_half(route: &Route, node: &Arc<Node>, keys: KeyRange) -> Resul
     let found = tokio::task::spawn_blocking(move || looking.middle_of(&keys)).await;
     let found = found.map_err(|failed| Status::internal(failed.to_string()))?;
     let found = found.map_err(|error| Status::internal(error.to_string()))?;
-    let Some(at) = found else { return Err(Status::internal("it has only one key")) };
+    let why = "it has only one key, whose old versions count: see --retention and `holm holds`";
+    let Some(at) = found else { return Err(Status::internal(why)) };
     split_at(route, node, &at).await
 }
 
@@ -209,5 +231,16 @@ mod tests {
         assert_eq!([3, 4].map(|nodes| limits.bytes(nodes)), [4 << 30, 256 << 20]);
         limits.size = ShardSize::Above(1 << 30);
         assert_eq!([3, 4].map(|nodes| limits.bytes(nodes)), [1 << 30; 2]);
+    }
+
+    /// The replacement of a machine split a database of three nodes for good.
+    #[test]
+    fn a_fourth_node_counts_once_it_has_stayed_and_a_fifth_at_once() {
+        let (mut one_more, start) = (OneMore::default(), Instant::now());
+        let looks = [(0, 3), (1, 4), (30, 4), (31, 3), (40, 4), (69, 4), (70, 4), (71, 5)];
+        let counted = looks.map(|(minute, nodes)| {
+            one_more.lasting(nodes, 3, start + minute * Duration::from_secs(60))
+        });
+        assert_eq!(counted, [3, 3, 3, 3, 3, 3, 4, 5]);
     }
 }
