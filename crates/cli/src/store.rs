@@ -262,6 +262,15 @@ impl Store {
         }
     }
 
+    /// Checks that the rows of a keyspace are not served as the API of etcd.
+    pub(crate) fn check_replaceable(&self, keyspace: &str) -> crate::exit::Result {
+        if !base::key::ETCD_KEYSPACES.contains(&keyspace) {
+            return Ok(());
+        }
+        let db = self.clone().asynchronous()?;
+        Ok(db.wait(holm_backup::check_replaceable(&db, keyspace))?)
+    }
+
     /// Releases a hold; returns false if there was none with this name.
     pub(crate) fn release_hold(&self, name: &str) -> Result<bool> {
         match self {

@@ -65,6 +65,13 @@ impl Source {
             Source::Server(remote) => server::check(remote).await,
         }
     }
+
+    /// Returns true for a file of a data directory. It lacks the last writes of an etcd that was
+    /// killed, which are only in the log beside it.
+    pub fn may_be_behind(&self) -> bool {
+        let is_unsaved = |file: std::fs::Metadata| !crate::bolt::read::has_digest(file.len());
+        matches!(self, Source::File(path) if path.metadata().is_ok_and(is_unsaved))
+    }
 }
 
 /// Why nothing was imported, or not everything.

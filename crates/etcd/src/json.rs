@@ -5,6 +5,8 @@
 
 use std::sync::LazyLock;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
@@ -249,12 +251,18 @@ fn messages(method: &MethodDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
     serde_json::Deserializer::from_slice(body).into_iter::<Value>().take(most).map(read).collect()
 }
 
-/// Removes line breaks from fields with bytes: `base64` wraps its output at 76 characters.
+/// Brings fields with bytes into one form. They may be arrays of numbers, or have line breaks:
+/// `base64` wraps its output at 76 characters.
 ///
 /// # Errors
 /// For an unknown name in an enumeration. It would be skipped like an unknown field, and so a
 /// misspelt `NOT_EQUAL` would mean `EQUAL`. For a long number with a point or an exponent.
 fn prepare(value: &mut Value, kind: &Kind) -> Result<(), Status> {
+    if let (Value::Array(numbers), Kind::Bytes) = (&*value, kind)
+        && let Some(bytes) = bytes_of(numbers)
+    {
+        *value = STANDARD.encode(bytes).into();
+    }
     match (value, kind) {
         (Value::String(text), Kind::Bytes) => text.retain(|it| it != '\n' && it != '\r'),
         (Value::String(name), Kind::Enum(known)) if known.get_value_by_name(name).is_none() => {
@@ -282,6 +290,12 @@ fn prepare(value: &mut Value, kind: &Kind) -> Result<(), Status> {
         _ => {}
     }
     Ok(())
+}
+
+/// Returns the bytes that an array lists, if it has nothing else. No request repeats a field of
+/// bytes.
+fn bytes_of(numbers: &[Value]) -> Option<Vec<u8>> {
+    numbers.iter().map(|number| u8::try_from(number.as_u64()?).ok()).collect()
 }
 
 fn to_json(output: &MessageDescriptor, message: &Bytes) -> Result<Value, Status> {

@@ -55,7 +55,7 @@ impl Store {
     }
 
     /// Has all revisions so far count as compacted. That of an import stays, unless it
-    /// `is_doubted`.
+    /// `is_doubted` or was served.
     pub(crate) async fn begin_past(&self, now: &Snapshot, is_doubted: bool) -> Result<()> {
         let key = typed::encode(&HEAD);
         let bytes = now.get(&self.revisions, &key).await?;
@@ -67,7 +67,9 @@ impl Store {
         if is_new && (before.is_importing() || !(has_lost_head || self.has_records(now).await?)) {
             return Ok(());
         }
-        let head = match before.is_as_imported() && !is_doubted {
+        // Clients of the original may have written since the copy was made.
+        let was_served = !before.is_importing() && !self.nodes(now).await?.is_empty();
+        let head = match before.is_as_imported() && !is_doubted && !was_served {
             // The next import goes on from this revision.
             true => Head { compacted: from, restored: from, ..before },
             false => {
@@ -155,13 +157,15 @@ mod tests {
     #[tokio::test]
     async fn the_revision_jumps_unless_an_import_can_go_on_from_it() {
         let store = Timed::open().await.api.store.clone();
-        for (imported, jumps) in [(7, false), (6, true)] {
+        // After the first, it is a copy of rows that were never served.
+        for (imported, jumps) in [(7, true), (7, false), (6, true)] {
             let head = write(&Head { revision: 7, imported, ..Head::default() }).unwrap();
             store.db.put(&store.revisions, typed::encode(&HEAD), head).await.unwrap();
             store.db.release_hold(HOLD).await.unwrap();
             Store::open(store.db.clone()).await.unwrap();
             let head = store.head(&store.db.snapshot().await.unwrap()).await.unwrap();
             assert_eq!((head.revision > 1 << 40, head.compacted), (jumps, head.revision));
+            store.db.execute(Batch::new().delete_range(&store.members, ..)).await.unwrap();
         }
     }
 

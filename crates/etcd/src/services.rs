@@ -48,6 +48,9 @@ const REQUEST_KB_MAX: usize = 256 << 10;
 /// How often a server looks whether it is one of a cluster by now, or that was recovered.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
+/// How long a server that starts waits for the keys and leases of a restored database to match.
+const MATCH_TIME: Duration = Duration::from_secs(5);
+
 /// The longest pause between attempts to finish a recovery, each of which may read all rows.
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 
@@ -143,6 +146,10 @@ impl Api {
             server,
         }));
         if api.server.is_some() {
+            // Otherwise clients would give up leases that are about to be granted anew. What fails
+            // or takes long is done in the background.
+            let _ =
+                tokio::time::timeout(MATCH_TIME, finish_recovery(&api.store, &api.writer)).await;
             tokio::spawn(api.clone().follow_cluster(member, is_listed));
         }
         Ok(api)

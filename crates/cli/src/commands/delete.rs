@@ -3,6 +3,7 @@
 use holm::{Durability, KeyRange};
 use serde_json::json;
 
+use super::scan::warn_of_prefix;
 use super::{Context, put};
 use crate::exit::Result;
 use crate::form::Text;
@@ -51,10 +52,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         txn.delete(&keyspace, &key.0)?;
         return put::acknowledge(&mut context.output, txn.commit()?);
     }
+    warn_of_prefix(&context.target.keyspace, args.prefix.as_ref());
     let range = args.prefix.map_or(KeyRange::all(), |prefix| KeyRange::prefix(&prefix.0));
     let name = &context.target.keyspace;
-    let asynchronous = db.clone().asynchronous()?;
-    asynchronous.wait(holm_backup::check_replaceable(&asynchronous, name))?;
+    db.check_replaceable(name)?;
     db.stop_restore(name)?;
     let keys = keyspace.map_or(Ok(0), |keyspace| delete_range(&db, &keyspace, range))?;
     match context.output.is_json() {

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Context;
 use super::cluster::shards::gaps;
 use super::keyspaces::explain_empty;
-use super::scan::range_of;
+use super::scan::{range_of, warn_of_prefix};
 use crate::exit::{Failure, Result, say};
 use crate::file_format::{CSV_COLUMNS, FileFormat, is_standard};
 use crate::file_output::{self, Readers};
@@ -69,6 +69,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let db = context.target.open_to_read()?;
     let snapshot = when::snapshot(&db, args.at)?;
+    warn_of_prefix(&context.target.keyspace, args.prefix.as_ref());
     let range = range_of(args.prefix.as_ref(), args.start.as_ref(), args.end.as_ref());
     let span = Span { skips_lost: args.skip_lost, ..Span::of_range(range) };
     let keyspace = context.target.keyspace_to_read(&db)?;

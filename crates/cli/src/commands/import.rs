@@ -179,6 +179,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let mut source = Source::open(&file)?;
     let (format, delimiter) = FileFormat::of_input(args.format, &file)?;
     let db = context.target.open_or_create()?;
+    db.check_replaceable(&context.target.keyspace)?;
     let found = db.find_keyspace(&context.target.keyspace)?;
     let shape = Shape { key: args.key, value: args.value, quotes: args.quotes };
     let notes = Notes::new(&db, &context.target.keyspace, &file)?;

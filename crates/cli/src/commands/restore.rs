@@ -13,6 +13,7 @@ use transaction::ID_AHEAD_MS_MAX;
 
 use super::Context;
 use super::backup::{KeyArgs, watched};
+use super::scan::warn_of_prefix;
 use crate::exit::{Failure, Result, say};
 use crate::form::{Text, shown};
 use crate::progress;
@@ -94,6 +95,8 @@ async fn open(target: &str, key: Option<holm_backup::Key>, to: Option<Moment>) -
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     context.warn_of_keyspace("--only restores a single keyspace");
     let key = args.key.read()?;
+    warn_of_prefix(args.only.as_deref().unwrap_or_default(), args.prefix.as_ref());
+    let has_prefix = args.prefix.is_some();
     let only = args.only.map(|keyspace| Selection {
         into: args.into.unwrap_or_else(|| keyspace.clone()),
         prefix: args.prefix.map(|prefix| prefix.0.to_vec()).unwrap_or_default(),
@@ -129,6 +132,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     };
     bar.finish_and_clear();
     let Restored { timestamp, rows, keyspaces, in_part } = restored;
+    if has_prefix && rows == 0 {
+        say("no key with this prefix was restored");
+    }
     for name in in_part {
         say(&format!(
             "the keyspace {name:?} may lack rows: at that moment, an earlier restore into it had \

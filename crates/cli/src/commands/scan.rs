@@ -5,7 +5,7 @@ use holm::KeyRange;
 
 use super::Context;
 use super::keyspaces::explain_empty;
-use crate::exit::Result;
+use crate::exit::{Result, say};
 use crate::form::{self, Text};
 use crate::store::{Row, Span};
 use crate::typed_json::{key_json, value_json};
@@ -73,7 +73,17 @@ pub(crate) fn range_of(
     KeyRange { start: start.into(), end: end.map(|end| end.0.clone().into()) }
 }
 
+/// Warns of a prefix in the form of etcd's clients: the keys of their rows begin with a type.
+pub(crate) fn warn_of_prefix(keyspace: &str, prefix: Option<&Text>) {
+    let is_plain = |prefix: &&Text| prefix.0.first().is_some_and(|first| *first != 1);
+    if let Some(Text(prefix)) = prefix.filter(is_plain).filter(|_| keyspace == "etcd") {
+        let typed = text::shell_word(&text::escape(&[&[1], &prefix[..]].concat()));
+        say(&format!("no key of the API of etcd begins so: for those, write --prefix {typed}"));
+    }
+}
+
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
+    warn_of_prefix(&context.target.keyspace, args.what.prefix.as_ref());
     let db = context.target.open_to_read()?;
     let snapshot = when::snapshot(&db, args.at)?;
     let (keyspace, span) = (context.target.keyspace_to_read(&db)?, args.what.span());

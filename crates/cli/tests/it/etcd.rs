@@ -103,8 +103,10 @@ fn its_rows_are_replaced_only_while_no_server_has_them() {
     post(&address, "cluster/member/list", &json!({}));
     let restore = ["restore", "target", "--only", "etcd"];
     let delete = ["--keyspace", "etcd-revisions", "delete", "--all"];
+    bed.write("rows.jsonl", br#"{"key":"a","value":"1"}"#);
+    let import = ["--keyspace", "etcd", "import", "rows.jsonl"];
     let is_refused = |db: &str| {
-        for command in [restore, delete, ["restore", "target", "--only", "etcd-leases"]] {
+        for command in [restore, delete, import, ["restore", "target", "--only", "etcd-leases"]] {
             let said = bed.holm(&[&["--db", db], &command[..]].concat(), b"");
             assert!(said.code == 1 && said.err.contains("holds release etcd"), "{said:?}");
         }
@@ -120,6 +122,31 @@ fn its_rows_are_replaced_only_while_no_server_has_them() {
     let found = post(&address, "kv/range", &json!({"key": "YQ=="}));
     assert_eq!(found["kvs"][0]["value"], "MQ==", "{found}");
     assert!(found["header"]["revision"].as_str().unwrap().len() > 10, "{found}");
+}
+
+/// Its client was told that the lease had ended, and two seconds later it had an hour.
+#[test]
+fn the_lease_of_a_restored_key_is_there_from_the_first_answer() {
+    let bed = Bed::new();
+    let serve = |directory| {
+        let mut served = node(&bed, directory, &["--etcd", "127.0.0.1:0"]);
+        let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+        (served, url.strip_prefix("http://").unwrap().to_string())
+    };
+    let (served, address) = serve("db");
+    post(&address, "lease/grant", &json!({"ID": 7, "TTL": 600}));
+    post(&address, "kv/put", &json!({"key": b"/app/a", "value": [], "lease": 7}));
+    bed.ok(&["--db", &served.url(), "backup", "target"]);
+    let restore = |into, prefix| {
+        bed.holm(&["--db", into, "restore", "target", "--only", "etcd", "--prefix", prefix], b"")
+            .err
+    };
+    let said = restore("none", "/app/");
+    assert!(said.contains(r"--prefix '\x01/app/'") && said.contains("no key with this"), "{said}");
+    assert_eq!(restore("copy", r"\x01/app/"), "");
+    let (_served, address) = serve("copy");
+    let lease = post(&address, "lease/timetolive", &json!({"ID": 7, "keys": true}));
+    assert_eq!([&lease["grantedTTL"], &lease["keys"][0]], ["3600", "L2FwcC9h"], "{lease}");
 }
 
 #[test]
@@ -262,6 +289,10 @@ fn the_command_line_imports_from_a_server_and_shows_the_rows() {
     let address = url.strip_prefix("http://").unwrap();
     // "/name" and "Ada".
     post(address, "kv/put", &json!({"key": "L25hbWU=", "value": "QWRh"}));
+    let part = bed.holm(&["--db", "copy", "import", "--from", &format!("etcd://{address}/a")], b"");
+    assert!(part.code == 2 && part.err.contains("takes no path"), "{part:?}");
+    let piped = bed.holm(&["--db", "copy", "import", "--from", "/dev/stdin"], b"");
+    assert!(piped.code == 1 && piped.err.contains("no regular file"), "{piped:?}");
     bed.ok(&["--db", "copy", "import", "--from", &format!("etcd://{address}")]);
     let scan = |db: &str| bed.ok(&["--db", db, "--keyspace", "etcd", "scan", "--typed"]);
     let row = r#"{"value":"0x416461","create":2,"modified":2,"version":1"#;

@@ -71,12 +71,21 @@ impl Meta {
     }
 }
 
+/// Returns true if a file of this length ends with a checksum, as a saved snapshot does.
+pub(crate) fn has_digest(bytes: u64) -> bool {
+    bytes % PAGE_BYTES_MIN == DIGEST_BYTES as u64
+}
+
 impl File {
     /// Opens a file, and checks its checksum if it has one: copies of a data directory have none.
     ///
     /// # Errors
     /// Why it cannot be read, in words.
     pub(crate) fn open(path: &Path) -> Result<File, String> {
+        // Before it is opened: that waits for the writer of a pipe.
+        if fs::metadata(path).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+            return Err("it is no regular file: write the snapshot to one first".into());
+        }
         let file = fs::File::open(path).map_err(|error| error.to_string())?;
         // A running etcd has it locked, and reuses pages while they are read.
         if let Err(fs::TryLockError::WouldBlock) = file.try_lock_shared() {
@@ -94,7 +103,7 @@ impl File {
             Some(second) if second.transaction > first.transaction => second,
             _ => first,
         };
-        if bytes % PAGE_BYTES_MIN == DIGEST_BYTES as u64 {
+        if has_digest(bytes) {
             check_digest(&file, bytes - DIGEST_BYTES as u64)?;
         }
         let Meta { page_bytes, root, pages, .. } = meta;

@@ -158,6 +158,7 @@ impl Etcd<'_> {
         let is = |refusal: refusal::Refusal| what == Status::from(refusal).message();
         let advice = match () {
             () if is(refusal::USER_EMPTY) => ": set ETCDCTL_USER and ETCDCTL_PASSWORD",
+            () if is(refusal::WRONG_PASSWORD) => ": check ETCDCTL_USER and ETCDCTL_PASSWORD",
             () if is(refusal::DENIED) => ": ETCDCTL_USER has to name a user who may read all keys",
             () => "",
         };

@@ -506,6 +506,10 @@ async fn a_snapshot_has_everything() {
     );
     let expected = all(&server).await;
     assert_eq!(in_order(&all(&target.serve().await).await), in_order(&expected));
+    // Without the checksum it is the file of a data directory.
+    assert!(!source.may_be_behind());
+    file.as_file().set_len(bytes.len() as u64 - 32).unwrap();
+    assert!(source.check().await.is_ok() && source.may_be_behind());
     // The checksum covers all of it.
     let mut damaged = bytes;
     damaged[9000] ^= 1;

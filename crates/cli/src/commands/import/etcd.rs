@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::args::variable;
 use crate::commands::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::progress;
 use crate::table::{count, grouped};
 
@@ -31,6 +31,10 @@ pub(super) fn run(context: &mut Context, from: &str) -> Result {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;
     runtime.block_on(source.check()).map_err(failed)?;
+    if source.may_be_behind() {
+        say("this is no saved snapshot: if etcd was killed or its machine failed, the file lacks \
+             its last writes. Then start that etcd, and import from etcd://HOST:PORT instead");
+    }
     let db = context.target.open_or_create()?.asynchronous()?;
     let bar = progress::rows(None);
     let shown = bar.clone();
@@ -65,6 +69,10 @@ fn failed(error: ImportError) -> Failure {
 
 /// Returns the etcd at an address, with what `etcdctl` would show it.
 fn remote(address: &str) -> Result<Remote> {
+    if let Some((server, _)) = address.split_once('/').filter(|_| !address.contains("://")) {
+        let what = format!("--from takes no path, and imports all keys: write {SCHEME}{server}");
+        return Err(Failure::usage(what));
+    }
     let file = |name: &str| variable(name).map(PathBuf::from);
     let authority = file("ETCDCTL_CACERT").map(|path| tls::read_certificates(&path));
     let identity = match (file("ETCDCTL_CERT"), file("ETCDCTL_KEY"), &authority) {
