@@ -65,7 +65,8 @@ pub(crate) fn refuse(error: &clap::Error) -> ExitCode {
 }
 
 /// Replaces the tip of the library, which cuts the value off after its first letter.
-const DASH_TIP: &str = "tip: put `--` before a key or a value that begins with '-'";
+const DASH_TIP: &str =
+    "tip: put `--` before a key or a value that begins with '-', or `=` after its option";
 
 /// Returns the error in one line.
 pub(crate) fn usage_line(error: &clap::Error) -> String {

@@ -141,14 +141,19 @@ fn is_full(layout: &Layout, node: NodeId) -> bool {
 /// Says why no node can take a copy.
 fn stuck(layout: &Layout, shard: &Placed, node: Option<NodeId>) -> String {
     let others = layout.nodes.iter().filter(|(node, _)| !shard.voters.contains(node));
+    let can_one = others.clone().any(|(_, it)| it.is_usable() && it.room != Room::Full);
     let others = others.map(|(node, it)| match it.is_up {
         true if it.is_damaged => format!("node {node} has a damaged file"),
         true if it.is_drained => format!("node {node} is drained"),
-        true => format!("the disk of node {node} is full"),
+        true if it.room == Room::Full => format!("the disk of node {node} is full"),
+        true => format!("node {node} can"),
         false => format!("node {node} does not answer"),
     });
     let others: Vec<_> = others.collect();
     let what = match node {
+        _ if can_one => {
+            format!("too few nodes can take a copy, and it gets all {} at once", layout.copies)
+        }
         Some(node) => format!("no other node can take the copy of node {node}"),
         None => "no other node can take a copy".to_string(),
     };
@@ -295,6 +300,12 @@ mod tests {
             full(layout, 4);
         };
         check(4, has_no_room, &[place, "of node 1: the disk of node 4 is full", load]);
+        let lacks_two = |layout: &mut Layout, _: &mut Placed| {
+            layout.copies = 5;
+            (5..=6).for_each(|id| drained(layout, id));
+        };
+        let too_few = "all 5 at once: node 4 can, node 5 is drained";
+        check(6, lacks_two, &[place, too_few, "3 of the 5 copies", load]);
         let moves = "it moves from node 1 to node 4, because node 1 is drained";
         check(4, |layout, _| drained(layout, 1), &[place, moves, load]);
         let ordered = |_: &mut Layout, shard: &mut Placed| {

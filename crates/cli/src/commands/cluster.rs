@@ -81,7 +81,8 @@ enum Change {
     },
     /// Moves a copy of a shard from one node to another, and waits until its data is there.
     ///
-    /// It stays there until `holm cluster release`, or until one of its nodes leaves or is drained.
+    /// It stays there until `holm cluster release`, until one of its nodes leaves or is drained, or
+    /// until --replicas changes.
     /// If this command is ended, the move goes on. If the copy was there already, zones and
     /// load may still move it. A shard that is split off later is free to move, too.
     Move {
@@ -166,6 +167,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             }
             Some(Change::Merge { shard }) => {
                 let ended = admin.merge_shard(shard).await?;
+                if context.output.is_json() {
+                    return context.output.json(&json!({ "done": true, "ended": ended }));
+                }
                 done(context, &format!("shard {shard} has the keys of shard {ended}, too"))
             }
             Some(Change::Explain { shard }) => {

@@ -25,7 +25,8 @@ fn shards_are_merged_while_clients_write() {
     for key in ["a", "k", "r"] {
         run(0, &["put", key, "1"]);
     }
-    run(0, &["cluster", "split", "h", "q"]);
+    let said = run(0, &["cluster", "split", "h", "q", "-o", "json"]);
+    assert!(said.contains(r#""key":"q""#) && said.contains(r#""keyspace":"default""#), "{said}");
     // Another node may have made the second split, and tells of it a moment later.
     let listed = |at: usize, count| {
         wait_for(|| {
@@ -49,7 +50,8 @@ fn shards_are_merged_while_clients_write() {
             let said = run(1, &["cluster", "merge", &all[1].to_string()]);
             assert_eq!(said, format!("shard {} has the keys of shard {}, too\n", all[1], all[2]));
             assert_eq!(listed(2, 2), all[..2]);
-            run(2, &["cluster", "merge", &all[0].to_string()]);
+            let said = run(2, &["cluster", "merge", &all[0].to_string(), "-o", "json"]);
+            assert!(said.contains(&format!(r#""ended":{}"#, all[1])), "{said}");
         });
         // The writer has to end after a failure, too.
         let merged = merger.join();

@@ -166,12 +166,13 @@ impl Plan {
     pub(super) fn newest(&self) -> BTreeMap<u64, (ReplicaId, &Copy)> {
         let numbers: BTreeSet<u64> =
             self.survivors.iter().flat_map(|survey| survey.copies.keys().copied()).collect();
-        let newest = |number: u64| {
-            let copies = self.copies(number).filter(|(_, copy)| copy.has_data);
-            let found = copies.max_by_key(|(node, copy)| (copy.last, Reverse(*node)))?;
-            Some((number, found))
-        };
-        numbers.into_iter().filter_map(newest).collect()
+        numbers.into_iter().filter_map(|number| Some((number, self.newest_of(number)?))).collect()
+    }
+
+    /// Returns the newest copy of a group, and its node.
+    pub(super) fn newest_of(&self, number: u64) -> Option<(ReplicaId, &Copy)> {
+        let copies = self.copies(number).filter(|(_, copy)| copy.has_data);
+        copies.max_by_key(|(node, copy)| (copy.last, Reverse(*node)))
     }
 
     /// Returns the surviving replicas of a group, and their nodes.

@@ -8,7 +8,7 @@ use base::{KeyRange, KeyspaceId, Timestamp, key, text};
 use bytes::Bytes;
 use raft::ReplicaId;
 
-use super::{Copy, Fate, Forced, Group, Plan, Replacement};
+use super::{Copy, Fate, Forced, Group, Plan, Replacement, node_of};
 use crate::options::FIRST_GROUP;
 
 /// Maximum number of characters of a key that are shown.
@@ -64,6 +64,7 @@ impl Plan {
                 _ => format!("lost: {}", names(&lost)),
             };
             said.push(format!("  it was on {}; {lost}", names(nodes)));
+            said.extend(self.show_learners(*number));
         }
         match fate {
             Fate::Whole => {
@@ -130,6 +131,14 @@ impl Plan {
             }
         }
         said
+    }
+
+    /// Names the nodes of a group that count for no majority, if there are any.
+    fn show_learners(&self, number: u64) -> Option<String> {
+        let (_, newest) = self.newest_of(number)?;
+        let mut nodes: Vec<_> = newest.config.learners.iter().copied().map(node_of).collect();
+        nodes.sort_unstable();
+        (!nodes.is_empty()).then(|| format!("  without a vote: {}", names(&nodes)))
     }
 
     /// Says what a group has beside the copy that leads it, if that may lack rows.
@@ -281,7 +290,9 @@ impl Plan {
             let within = |at: &&Bytes| all.contains(at);
             let bound = |flag: &str, at: &Bytes| {
                 let key = key::decode(at).map(|(_, key)| key).filter(|key| !key.is_empty())?;
-                Some(format!(" {flag} {}", text::shell_word(&text::escape(key))))
+                // By itself, such a key would be taken for an option.
+                let gap = if key.starts_with(b"-") { '=' } else { ' ' };
+                Some(format!(" {flag}{gap}{}", text::shell_word(&text::escape(key))))
             };
             let start = Some(&lost.start).filter(within).and_then(|at| bound("--start", at));
             let end = lost.end.as_ref().filter(within).map(|at| bound("--end", at));

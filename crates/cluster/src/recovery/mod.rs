@@ -101,7 +101,9 @@ pub struct Copy {
 impl Copy {
     /// Returns the nodes of the group.
     fn members(&self) -> Vec<ReplicaId> {
-        self.config.members().into_iter().map(node_of).collect()
+        let mut nodes: Vec<_> = self.config.members().into_iter().map(node_of).collect();
+        nodes.sort_unstable();
+        nodes
     }
 
     /// Returns true if nothing has happened to the replica since a survey.

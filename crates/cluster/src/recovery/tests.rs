@@ -151,6 +151,16 @@ fn a_plan_for_many_groups_is_decided() {
     assert_eq!(old.fate, Fate::Outdated { by: 504 });
 }
 
+/// Three of six were lost, and it was said to have a majority.
+#[test]
+fn nodes_without_a_vote_are_named() {
+    let mut plan = plan(&[3, 4, 5], &["1: 2 = 1/2/3 at 7.41", "2: 2 = 1/2/3 at 7.41"]);
+    assert!(!plan.explain().contains("without a vote"));
+    plan.survivors[0].copies.get_mut(&2).unwrap().config.learners = [4, 5].map(ReplicaId).into();
+    let said = plan.explain();
+    assert!(said.contains("\n  without a vote: nodes 4 and 5\n  it has a majority"), "{said}");
+}
+
 #[test]
 fn lost_keys_are_named_and_old_copies_do_not_come_back() {
     let nodes = ["1: 2 = 1/2/3 at 7.41 keys=..d, 4 = 1/4/5 at 2.2 keys=m.."];
@@ -259,6 +269,7 @@ fn each_keyspace_is_named_of_which_keys_are_lost() {
         format!("{first}|lifetimes of keys in ALL shards: these keys may never end|of b: all keys");
     assert_eq!(lost_until(4, b""), whole);
     assert_eq!(lost_until(4, b"p"), format!("{whole}|of c: --end p"));
+    assert_eq!(lost_until(4, b"-5"), format!("{whole}|of c: --end=-5"));
     assert_eq!(lost_until(1, b"z"), format!("{first} --end z"));
 }
 

@@ -139,7 +139,7 @@ impl Source {
         tokio::time::timeout(limit, call).await.map_err(|_| {
             let what = format!(
                 "the copy got no answer for {} s, perhaps because a transaction waits for a shard \
-                 that has stopped: see `holm cluster status`, and begin again",
+                 that has stopped: see `holm cluster transactions`, and begin again",
                 limit.as_secs()
             );
             to_status(&Error::Server { what })

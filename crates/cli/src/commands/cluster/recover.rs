@@ -78,9 +78,13 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
             let lost: Vec<_> = plan.given_up().iter().map(ToString::to_string).collect();
             let leaves_outdated = plan.leaves_outdated();
             if context.output.is_json() {
-                return context
-                    .output
-                    .json(&json!({ "done": true, "leaves_outdated": leaves_outdated }));
+                let empty = plan.replacement().into_iter().flat_map(|it| it.groups);
+                return context.output.json(&json!({
+                    "done": true,
+                    "leaves_outdated": leaves_outdated,
+                    "given_up": Vec::from_iter(plan.given_up().iter().map(|node| node.0)),
+                    "empty_shards": Vec::from_iter(empty.map(|(shard, _)| shard)),
+                }));
             }
             context.output.line(match leaves_outdated {
                 false => "each shard of the plan has a leader again",

@@ -11,10 +11,11 @@
 use base::text;
 use futures_util::future::join_all;
 use holm_client::{Admin, Error};
-use serde_json::json;
+use serde_json::Map;
 
 use super::super::Context;
 use crate::exit::{Failure, Result};
+use crate::form::insert_bytes;
 
 /// So many keys are taken one by one, in their order.
 const IN_ORDER_MAX: usize = 128;
@@ -91,7 +92,13 @@ fn rounds<K: Ord>(mut keys: Vec<K>) -> Vec<Vec<K>> {
 /// Prints the number and the first key of a new shard.
 fn say_split(context: &mut Context, shard: u64, keyspace: &str, key: &[u8]) -> Result {
     match context.output.is_json() {
-        true => context.output.json(&json!({ "shard": shard })),
+        true => {
+            let mut object = Map::new();
+            object.insert("shard".into(), shard.into());
+            object.insert("keyspace".into(), keyspace.into());
+            insert_bytes(&mut object, "key", key);
+            context.output.json(&object.into())
+        }
         false => {
             let start = text::escape(key);
             context.output.line(&format!("shard {shard} begins with {keyspace}/{start}"))
