@@ -41,7 +41,7 @@
 //! whose records are now durable, and one from the next batch as the next leader. The log has no
 //! thread, and a single committer writes at once. Under load each write carries all records queued
 //! up before it, and the next commits of the threads just woken: the leader lets them run first,
-//! and on a quick disk waits for them as long as a write takes.
+//! and on a quick disk waits a moment for them.
 //!
 //! After a committer had to wait for a write that did not contain its record, a few writes run in
 //! parallel: a disk answers several as soon as one. They may end in any order; a position is

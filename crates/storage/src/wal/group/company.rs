@@ -9,10 +9,10 @@
 //!   together    write [1 2 3] . . [1 2 3 4 5 6] . . [1 2 3 4 5 6]        . the leader waits
 //! ```
 //!
-//! That pays if they are back sooner than a write takes, so it waits no longer, counted from the
-//! end of the writes under way. Threads that come at random make it wait in vain, which has a
-//! budget ([`Losses`]). With 8 threads and writes of 90 µs there are 1.3 times as many commits, for
-//! a fifth less processor time each. Followers that yield instead of sleeping gain nothing.
+//! That pays if they are back sooner than a write takes, so it yields for that long, or for twice
+//! as long while one is under way. Threads that come at random make it wait in vain, and threads
+//! that compute make it wait longer: both have a budget ([`Losses`]). With 8 threads and writes of
+//! 90 µs there are 1.3 times as many commits, for a fifth less processor time each.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -72,10 +72,11 @@ impl Company {
         (may_wait && !self.is_complete()).then(|| now + writes * self.write_time)
     }
 
-    fn end_wait(&mut self, began: Duration, ended: Duration) {
-        if !self.is_complete() {
-            self.losses.add(began, ended.saturating_sub(began));
-        }
+    /// Records a wait that was to end at `until`. A thread that computes may have kept the
+    /// processor for much longer, and that is lost even if all others have come.
+    fn end_wait(&mut self, began: Duration, until: Duration, ended: Duration) {
+        let lost_from = if self.is_complete() { until } else { began };
+        self.losses.add(began, ended.saturating_sub(lost_from));
     }
 }
 
@@ -86,7 +87,8 @@ impl Wal {
         mut queue: MutexGuard<'a, Queue>,
     ) -> MutexGuard<'a, Queue> {
         let began = scheduler_time();
-        let Some(until) = queue.company.waits_until(began) else { return queue };
+        let until = queue.company.waits_until(began).filter(|_| queue.losses.allow_more(began));
+        let Some(until) = until else { return queue };
         let mut now = began;
         while now < until && !queue.company.is_complete() {
             drop(queue);
@@ -94,7 +96,7 @@ impl Wal {
             now = scheduler_time();
             queue = lock(&self.queue);
         }
-        queue.company.end_wait(began, now);
+        queue.company.end_wait(began, until, now);
         queue
     }
 }
@@ -127,7 +129,7 @@ mod tests {
                 waited += 1;
                 continue;
             }
-            company.end_wait(began, now);
+            company.end_wait(began, until.unwrap_or(began), now);
             (write, wait) = (Some((company.begin_write(), us + write_us)), None);
         }
         (commits, waited)
@@ -148,6 +150,26 @@ mod tests {
         assert_eq!(play(8, 10, || random.next_u64() % 5).1, 0);
         let (_, waited) = play(8, 1000, || 5 + random.next_u64() % 35);
         assert!(waited < 2000, "{waited} µs, until it is known to be slow");
+    }
+
+    /// On a busy machine a third of the commits was lost.
+    #[test]
+    fn a_wait_that_a_busy_processor_prolongs_is_lost_though_all_have_come() {
+        let (mut company, mut now, mut waits) = (Company::default(), Duration::ZERO, 0);
+        let (write, slice) = (Duration::from_micros(100), Duration::from_millis(4));
+        while now < Duration::from_secs(10) {
+            company.join();
+            let (began, until) = (now, company.waits_until(now));
+            company.join();
+            if let Some(until) = until {
+                (now, waits) = (now + slice, waits + 1);
+                company.end_wait(began, until, now);
+            }
+            let threads = company.begin_write();
+            company.end_write(threads, write);
+            now += write;
+        }
+        assert!((50..100).contains(&waits), "{waits}");
     }
 
     #[test]
