@@ -87,7 +87,8 @@ pub enum ImportError {
     #[error(
         "the etcd API of this database has data already, at revision {revision}: import into a \
          database without. Only what came from a running etcd can be imported again, from that \
-         etcd, and until something else is written, or the revision has jumped after a recovery"
+         etcd, and until something else is written, or the revision has jumped: after a \
+         recovery, a restore, or the release of the hold etcd"
     )]
     HasData {
         /// Its newest revision.

@@ -69,7 +69,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             }
             if name == base::key::ETCD_HOLD {
                 say("if the API of etcd is in use, its earlier revisions are given up, and its \
-                     revision may jump at the next start: `etcdctl compact` only frees space");
+                     revision may jump at the next start or import: `etcdctl compact` only frees \
+                     space");
             }
             if name.starts_with("backup.") {
                 say("the next backup to that target is full. If this database is a copy, give it \

@@ -272,8 +272,8 @@ impl Gateway {
         Ok(row.written_ts == given.written_ts && row.value.is_some_and(|it| now.has_marked(&it)))
     }
 
-    /// Returns true if a late commit in several shards blocks an engine key. An older program
-    /// cannot tell, and a shard that does not answer will not let the key be read either.
+    /// Returns true if a late commit in several shards blocks an engine key. Returns false after
+    /// an error: an older node has no such get, and the next read reports a shard that is down.
     async fn is_blocked(&self, head: &Head, key: &[u8]) -> bool {
         let Some((id, key)) = base::key::decode(key) else { return false };
         let Ok(Some(keyspace)) = self.name_of(id).await else { return false };
