@@ -405,6 +405,11 @@ impl Manner {
     pub(crate) fn of(label: &'static str) -> Manner {
         Manner { label, is_read_only: false, is_snapshot: false, durability: None }
     }
+
+    /// The same for a commit that is synced, whatever the default of a server is.
+    pub(crate) fn durable(label: &'static str) -> Manner {
+        Manner { durability: Some(Durability::Sync), ..Manner::of(label) }
+    }
 }
 
 impl Snapshot {

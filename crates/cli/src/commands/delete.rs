@@ -48,7 +48,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         let Some(keyspace) = keyspace else {
             return put::acknowledge(&mut context.output, db.now()?);
         };
-        let mut txn = db.begin(Manner::of("delete"));
+        let mut txn = db.begin(Manner::durable("delete"));
         txn.delete(&keyspace, &key.0)?;
         return put::acknowledge(&mut context.output, txn.commit()?);
     }
@@ -57,6 +57,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let name = &context.target.keyspace;
     db.check_replaceable(name)?;
     db.stop_restore(name)?;
+    super::import::forget_imports(&db, name)?;
     let keys = keyspace.map_or(Ok(0), |keyspace| delete_range(&db, &keyspace, range))?;
     match context.output.is_json() {
         true => context.output.json(&json!({ "deleted": keys, "keyspace": name })),

@@ -87,11 +87,18 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let readers = if context.target.is_public() { Readers::All } else { Readers::Owner };
     let rows = write_file(&args.file, readers, format, rows)?;
-    tell(context, rows, snapshot.timestamp());
-    // Finding the reason would read the lost shards. With JSON, standard error has nothing else.
-    let needs_reason = rows == 0 && !args.skip_lost && !context.output.is_json();
+    let is_json = context.output.is_json();
+    if !is_json {
+        tell(context, rows, snapshot.timestamp());
+    }
+    // Finding the reason would read the lost shards.
+    let needs_reason = rows == 0 && !args.skip_lost;
     if needs_reason && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
         explain_empty(context, &db, &snapshot);
+    }
+    // The object has the notices.
+    if is_json {
+        tell(context, rows, snapshot.timestamp());
     }
     Ok(())
 }

@@ -43,7 +43,7 @@ use serde_json::json;
 use self::delimited::Delimited;
 use self::header::Header;
 use self::keys::Met;
-pub(super) use self::note::NOTES_KEYSPACE;
+pub(super) use self::note::{NOTES_KEYSPACE, forget_imports};
 use self::note::{Note, Notes};
 use self::objects::Objects;
 use self::record::{Item, Shape};
@@ -362,6 +362,11 @@ impl Import<'_> {
                 "repeat the header and were passed over",
             );
             self.remark(rows.headers.told("line", one, many));
+            let (one, many) = (
+                "has no key or repeats the header, and was stored",
+                "have no key or repeat the header, and were stored",
+            );
+            self.remark(rows.doubtful.told("line", one, many));
         }
         let (one, many) = ("begins or ends with a space", "begin or end with a space");
         self.remark(self.spaced.told("key", one, many));

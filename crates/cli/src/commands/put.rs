@@ -54,7 +54,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     args.lifetime.map_or(Ok(()), |_| check_lifetime_key(&args.key.0))?;
     let db = context.target.open_or_create()?;
     let keyspace = context.target.keyspace_to_write(&db)?;
-    let mut txn = db.begin(Manner::of("put"));
+    let mut txn = db.begin(Manner::durable("put"));
     txn.put(&keyspace, &args.key.0, &value)?;
     if let Some(lifetime) = args.lifetime {
         txn.set_lifetime(&keyspace, &args.key.0, lifetime)?;

@@ -220,9 +220,14 @@ fn change_rights(
     // One that is refused does not keep the others from being taken back.
     let (mut changed, mut refused) = (Vec::new(), None);
     for grant in grants {
-        let right = name_of(grant.right());
-        match db.change_user(&what.name, change(grant)) {
-            Ok(_) => changed.push(right),
+        let (right, change) = (name_of(grant.right()), change(grant));
+        match db.change_user(&what.name, change.clone()) {
+            Ok(_) => {
+                changed.push(right);
+                if let Change::Revoke(revoked) = &change {
+                    warn_of_wider(&db, &what.name, revoked);
+                }
+            }
             Err(error) => refused = refused.or(Some((right, Failure::from(error)))),
         }
     }
@@ -233,6 +238,21 @@ fn change_rights(
             say(&format!("{} {done}: {}", what.name, changed.join(", ")));
             Err(failure.at(right))
         }
+    }
+}
+
+/// Warns if a user still has a right that includes a revoked one.
+fn warn_of_wider(db: &Store, name: &str, revoked: &Grant) {
+    let includes = |wider: &&Grant| {
+        let is_there = wider.keyspace.is_empty() || wider.keyspace == revoked.keyspace;
+        let is_wider = is_there && revoked.prefix.starts_with(&wider.prefix);
+        wider.right() == Right::Administer || wider.right == revoked.right && is_wider
+    };
+    // This fails for those who have just given up their own right to administer.
+    let users = db.users().unwrap_or_default();
+    let grants = users.iter().filter(|user| user.name == name).flat_map(|user| &user.grants);
+    for wider in grants.filter(includes) {
+        say(&format!("{name} may still do that, by the right `{}`", described(wider)));
     }
 }
 

@@ -530,6 +530,45 @@ fn an_import_from_before_a_recovery_is_not_continued() {
     assert_eq!(bed.ok(&["scan"]), "a\t1\nb\t2\nc\t3\n");
 }
 
+/// The import went on behind the deleted rows, because the keyspace had others by then.
+#[test]
+fn deleting_many_rows_ends_an_interrupted_import() {
+    let bed = Bed::new();
+    bed.write("t.csv", "key,value\na,1\nb,2,too many\n");
+    assert_eq!(bed.holm(&["import", "t.csv", "--batches"], b"").code, 1);
+    bed.ok(&["delete", "--all"]);
+    bed.ok(&["put", "z", "3"]);
+    bed.write("t.csv", "key,value\na,1\nb,2\n");
+    bed.ok(&["import", "t.csv", "--continue"]);
+    assert_eq!(bed.ok(&["scan"]), "a\t1\nb\t2\nz\t3\n");
+}
+
+/// The value was stored as an empty one.
+#[test]
+fn a_value_in_base64_is_not_dropped_from_an_export_with_one_more_column() {
+    let content = "key,value,key_b64,value_b64,Remarks\nb,,,/w==,\n";
+    let said = "line 2: its value is in \"value_b64\"";
+    check_refused("t.csv", content, &["--key", "key", "--value", "value"], said);
+}
+
+#[test]
+fn rows_of_keys_and_values_that_may_be_no_data_are_named() {
+    let bed = Bed::new();
+    bed.write("t.csv", "key,value\na,1\nkey,value\nb,2\n,\n");
+    let said = bed.holm(&["import", "t.csv"], b"");
+    let notice = "2 lines have no key or repeat the header, and were stored, the first in line 3";
+    assert!(said.code == 0 && said.err.contains(notice), "{said:?}");
+}
+
+#[test]
+fn an_empty_export_says_why_in_json_too() {
+    let bed = Bed::new();
+    bed.ok(&["--keyspace", "other", "put", "a", "1"]);
+    let said = bed.holm(&["export", "t.jsonl", "-o", "json"], b"");
+    let told: serde_json::Value = serde_json::from_str(&said.err).unwrap();
+    assert!(told["notices"][0].as_str().is_some_and(|it| it.contains("rows in other")), "{told}");
+}
+
 /// It skipped their records, and said that they were imported.
 #[test]
 fn an_import_whose_rows_were_deleted_is_not_continued() {

@@ -297,7 +297,12 @@ fn certificates_name_users() {
     }
     assert!(!bed.ok(&["user"]).contains("default/a"));
     bed.ok(&["grant", "ada", "read", "default/a"]);
-    bed.ok(&["revoke", "ada", "read", "default/a"]);
+    // She was said to have the right no more.
+    bed.ok(&["grant", "ada", "read", "default/ab"]);
+    let said = bed.holm(&["revoke", "ada", "read", "default/ab"], b"");
+    assert!(said.code == 0 && said.err.contains("by the right `read default/a`"), "{said:?}");
+    let said = bed.holm(&["revoke", "ada", "read", "default/a"], b"");
+    assert_eq!((said.code, &*said.err), (0, ""));
 }
 
 /// Only `--user` counted as a login.

@@ -20,6 +20,8 @@ pub(super) struct Delimited {
     doubts_quotes: bool,
     /// Rows that repeat the header, as in concatenated files.
     pub(super) headers: Met,
+    /// Rows of a file of keys and values that are stored, though they may be no data.
+    pub(super) doubtful: Met,
 }
 
 impl Delimited {
@@ -30,7 +32,8 @@ impl Delimited {
             .roles(shape)
             .map_err(|missing| source.refuse(1, &format!("there is no column {missing:?}")))?;
         let doubts_quotes = header.dialect.delimiter == b'\t' && shape.quotes.is_none();
-        Ok(Delimited { header, roles, row: Row::default(), doubts_quotes, headers: Met::default() })
+        let (headers, doubtful) = Default::default();
+        Ok(Delimited { header, roles, row: Row::default(), doubts_quotes, headers, doubtful })
     }
 
     pub(super) fn next(&mut self, source: &mut Source) -> Result<Option<Item>> {
@@ -102,7 +105,11 @@ impl Delimited {
                 }
                 Ok(()) => {
                     let is_open = is_last && end == text.len() && !text.ends_with(b"\n");
-                    (line, self.record(is_open))
+                    let record = self.record(is_open);
+                    if record.as_ref().is_ok_and(|(key, _)| self.is_doubtful(key)) {
+                        self.doubtful.on(line);
+                    }
+                    (line, record)
                 }
             };
             source.advance(end);
@@ -147,6 +154,12 @@ impl Delimited {
         !may_be_data && self.is_header()
     }
 
+    /// Returns true for the empty key or the header in a file like an export, but made by hand.
+    fn is_doubtful(&self, key: &[u8]) -> bool {
+        let is_by_hand = self.is_export() && self.header.columns.len() < CSV_COLUMNS.len();
+        is_by_hand && (key.is_empty() || self.is_header())
+    }
+
     fn is_header(&self) -> bool {
         let first = self.row.get(0).unwrap_or_default();
         let is_separator = first.eq_ignore_ascii_case("sep=") && self.row.iter().skip(1).eq([""]);
@@ -181,11 +194,27 @@ impl Delimited {
             Roles::Asked { key, value } => {
                 keys::check(&self.header.columns[key], field(key))?;
                 let value = match value {
+                    Some(value) if field(value).is_empty() => self.refuse_encoded(value)?,
                     Some(value) => field(value).to_string(),
                     None => self.object()?,
                 };
                 within_limits((field(key).as_bytes().to_vec(), value.into_bytes()))
             }
+        }
+    }
+
+    /// Returns an empty value, unless the row is from an export and has it in base64 instead.
+    fn refuse_encoded(&self, value: usize) -> std::result::Result<String, Fault> {
+        let is_encoded = |name: &str| name.eq_ignore_ascii_case("value_b64");
+        let mut fields = self.header.columns.iter().zip(self.row.iter());
+        let is_export = self.header.columns[value].eq_ignore_ascii_case("value");
+        match fields.find(|(name, field)| is_export && is_encoded(name) && !field.is_empty()) {
+            Some((name, _)) => Err(Fault::File(format!(
+                "its value is in {name:?}, which --value does not read: keep only the columns {}, \
+                 and leave out --key and --value",
+                CSV_COLUMNS.join(",")
+            ))),
+            None => Ok(String::new()),
         }
     }
 

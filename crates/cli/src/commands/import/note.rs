@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::ValueEnum;
-use holm::{Durability, Error, Timestamp};
+use holm::{Durability, Error, KeyRange, Timestamp};
 use serde_json::{Value, json};
 
 use super::header::Header;
@@ -15,7 +15,7 @@ use super::source::Place;
 use crate::exit::{Failure, Result};
 use crate::file_format::{FileFormat, is_standard};
 use crate::form::shown;
-use crate::store::{Keyspace, Manner, Store, Transaction};
+use crate::store::{Keyspace, Manner, Span, Store, Transaction};
 
 /// The keyspace of the notes. Its prefix is reserved for keyspaces of the program itself.
 pub(crate) const NOTES_KEYSPACE: &str = "holm.imports";
@@ -224,6 +224,25 @@ impl<'a> Notes<'a> {
     pub(super) fn remove(&self, txn: &mut Transaction) -> Result {
         let Some(keyspace) = &self.keyspace else { return Ok(()) };
         Ok(txn.delete(keyspace, self.key.as_bytes())?)
+    }
+}
+
+/// Removes the notes of all imports into a keyspace, before many of its rows are deleted. One that
+/// went on would skip those. Does nothing if the user has no right to the notes.
+pub(crate) fn forget_imports(db: &Store, into: &str) -> Result {
+    let forget = || {
+        let Some(keyspace) = db.find_keyspace(NOTES_KEYSPACE)? else { return Ok(()) };
+        let span = Span::of_range(KeyRange::prefix(format!("{into}/").as_bytes()));
+        for row in db.snapshot()?.rows(&keyspace, &span) {
+            let mut txn = db.begin(Manner::durable("delete"));
+            txn.delete(&keyspace, row?.key())?;
+            txn.commit()?;
+        }
+        Ok(())
+    };
+    match forget() {
+        Err(Error::Denied(_)) => Ok(()),
+        forgotten => Ok(forgotten?),
     }
 }
 
