@@ -57,7 +57,6 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let name = &context.target.keyspace;
     db.check_replaceable(name)?;
     db.stop_restore(name)?;
-    super::import::forget_imports(&db, name)?;
     let keys = keyspace.map_or(Ok(0), |keyspace| delete_range(&db, &keyspace, range))?;
     match context.output.is_json() {
         true => context.output.json(&json!({ "deleted": keys, "keyspace": name })),

@@ -36,14 +36,14 @@ mod stop;
 use std::path::{Path, PathBuf};
 
 use base::quantity::Size;
-use holm::Durability;
+use holm::{Durability, KeyRange};
 use indicatif::ProgressBar;
 use serde_json::json;
 
 use self::delimited::Delimited;
 use self::header::Header;
 use self::keys::Met;
-pub(super) use self::note::{NOTES_KEYSPACE, forget_imports};
+pub(super) use self::note::NOTES_KEYSPACE;
 use self::note::{Note, Notes};
 use self::objects::Objects;
 use self::record::{Item, Shape};
@@ -193,8 +193,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if args.continues
         && let Some(earlier) = notes.read()?
     {
-        if earlier.records > 0 && found.map_or(Ok(true), |it| is_known_empty(&db, &it))? {
-            say("the rows of the interrupted import are gone: this one begins anew");
+        // Notes of older versions name no key.
+        let first = earlier.first_key.as_deref().map_or(KeyRange::all(), KeyRange::point);
+        if earlier.records > 0 && found.map_or(Ok(true), |it| is_known_empty(&db, &it, first))? {
+            say("rows of the interrupted import are gone: this one begins anew");
         } else {
             note = earlier.continued(&note, &file)?;
             source.pass_over(note.place)?;
@@ -234,7 +236,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let sink = if let (Store::Directory(local), Keyspace::Directory(into)) = (&db, &keyspace)
         && into.buckets().is_none()
         && is_new
-        && is_known_empty(&db, &keyspace)?
+        && is_known_empty(&db, &keyspace, KeyRange::all())?
     {
         Sink::Bulk(Box::new(Bulk::new(local, into, &folder, sort_bytes)))
     } else {
@@ -254,9 +256,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     report(context, &imported, already)
 }
 
-/// Returns true if a keyspace has no rows; false, too, if the user may only write it.
-fn is_known_empty(db: &Store, keyspace: &Keyspace) -> Result<bool> {
-    let first = Span { limit: Some(1), ..Span::all() };
+/// Returns true if a range has no rows; false, too, if the user may only write it.
+fn is_known_empty(db: &Store, keyspace: &Keyspace, range: KeyRange) -> Result<bool> {
+    let first = Span { limit: Some(1), ..Span::of_range(range) };
     match db.snapshot().and_then(|now| now.rows(keyspace, &first).next().transpose()) {
         Err(holm::Error::Denied(_)) => Ok(false),
         row => Ok(row?.is_none()),
@@ -318,6 +320,9 @@ impl Import<'_> {
                 Ok(record) => {
                     if self.note.has_key() && keys::is_spaced(&record.0) {
                         self.spaced.on(item.line);
+                    }
+                    if self.note.records == 0 {
+                        self.note.first_key = Some(record.0.clone());
                     }
                     self.note.records += 1;
                     self.sink.push(record)?;

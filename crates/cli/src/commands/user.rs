@@ -221,13 +221,13 @@ fn change_rights(
     let (mut changed, mut refused) = (Vec::new(), None);
     for grant in grants {
         let (right, change) = (name_of(grant.right()), change(grant));
-        match db.change_user(&what.name, change.clone()) {
-            Ok(_) => {
-                changed.push(right);
-                if let Change::Revoke(revoked) = &change {
-                    warn_of_wider(&db, &what.name, revoked);
-                }
-            }
+        let done = db.change_user(&what.name, change.clone());
+        // Also if the user has only the wider right.
+        if let (Change::Revoke(revoked), Ok(_) | Err(holm::Error::Invalid(_))) = (&change, &done) {
+            warn_of_wider(&db, &what.name, revoked);
+        }
+        match done {
+            Ok(_) => changed.push(right),
             Err(error) => refused = refused.or(Some((right, Failure::from(error)))),
         }
     }
@@ -246,7 +246,8 @@ fn warn_of_wider(db: &Store, name: &str, revoked: &Grant) {
     let includes = |wider: &&Grant| {
         let is_there = wider.keyspace.is_empty() || wider.keyspace == revoked.keyspace;
         let is_wider = is_there && revoked.prefix.starts_with(&wider.prefix);
-        wider.right() == Right::Administer || wider.right == revoked.right && is_wider
+        let is_alike = wider.right == revoked.right && is_wider;
+        *wider != revoked && (is_alike || wider.right() == Right::Administer)
     };
     // This fails for those who have just given up their own right to administer.
     let users = db.users().unwrap_or_default();

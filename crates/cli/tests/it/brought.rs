@@ -532,7 +532,7 @@ fn an_import_from_before_a_recovery_is_not_continued() {
 
 /// The import went on behind the deleted rows, because the keyspace had others by then.
 #[test]
-fn deleting_many_rows_ends_an_interrupted_import() {
+fn an_import_whose_first_row_was_deleted_begins_anew() {
     let bed = Bed::new();
     bed.write("t.csv", "key,value\na,1\nb,2,too many\n");
     assert_eq!(bed.holm(&["import", "t.csv", "--batches"], b"").code, 1);

@@ -299,8 +299,10 @@ fn certificates_name_users() {
     bed.ok(&["grant", "ada", "read", "default/a"]);
     // She was said to have the right no more.
     bed.ok(&["grant", "ada", "read", "default/ab"]);
-    let said = bed.holm(&["revoke", "ada", "read", "default/ab"], b"");
-    assert!(said.code == 0 && said.err.contains("by the right `read default/a`"), "{said:?}");
+    for code in [0, 1] {
+        let said = bed.holm(&["revoke", "ada", "read", "default/ab"], b"");
+        assert!(said.code == code && said.err.contains("the right `read default/a`"), "{said:?}");
+    }
     let said = bed.holm(&["revoke", "ada", "read", "default/a"], b"");
     assert_eq!((said.code, &*said.err), (0, ""));
 }

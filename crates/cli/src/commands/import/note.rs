@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::ValueEnum;
-use holm::{Durability, Error, KeyRange, Timestamp};
+use holm::{Durability, Error, Timestamp};
 use serde_json::{Value, json};
 
 use super::header::Header;
@@ -14,8 +14,8 @@ use super::rows::{Dialect, Quotes};
 use super::source::Place;
 use crate::exit::{Failure, Result};
 use crate::file_format::{FileFormat, is_standard};
-use crate::form::shown;
-use crate::store::{Keyspace, Manner, Span, Store, Transaction};
+use crate::form::{from_base64, shown, to_base64};
+use crate::store::{Keyspace, Manner, Store, Transaction};
 
 /// The keyspace of the notes. Its prefix is reserved for keyspaces of the program itself.
 pub(crate) const NOTES_KEYSPACE: &str = "holm.imports";
@@ -29,6 +29,8 @@ pub(super) struct Note {
     pub(super) around: Around,
     /// Number of imported records.
     pub(super) records: u64,
+    /// The key of the first one. Without that row, the import is not continued.
+    pub(super) first_key: Option<Vec<u8>>,
     /// Number of skipped lines.
     pub(super) bad: u64,
     /// The format of a CSV file, as found in its first lines.
@@ -45,6 +47,7 @@ impl Note {
             place: Place::START,
             around: Around::default(),
             records: 0,
+            first_key: None,
             bad: 0,
             header: None,
             format: format.name().to_string(),
@@ -89,6 +92,7 @@ impl Note {
             "arrays": self.around.arrays,
             "shares_line": self.around.shares_line,
             "records": self.records,
+            "first_key_b64": self.first_key.as_deref().map(to_base64),
             "bad": self.bad,
             "columns": self.header.as_ref().map_or(&[][..], |header| &header.columns),
             "delimiter": char::from(dialect.delimiter).to_string(),
@@ -123,6 +127,7 @@ impl Note {
             place,
             around: Around { arrays: number("arrays").unwrap_or(0), shares_line },
             records: number("records")?,
+            first_key: text("first_key_b64").and_then(|key| from_base64(&key).ok()),
             bad: number("bad")?,
             header: (!columns.is_empty()).then_some(Header { dialect, columns }),
             format: text("format")?,
@@ -227,25 +232,6 @@ impl<'a> Notes<'a> {
     }
 }
 
-/// Removes the notes of all imports into a keyspace, before many of its rows are deleted. One that
-/// went on would skip those. Does nothing if the user has no right to the notes.
-pub(crate) fn forget_imports(db: &Store, into: &str) -> Result {
-    let forget = || {
-        let Some(keyspace) = db.find_keyspace(NOTES_KEYSPACE)? else { return Ok(()) };
-        let span = Span::of_range(KeyRange::prefix(format!("{into}/").as_bytes()));
-        for row in db.snapshot()?.rows(&keyspace, &span) {
-            let mut txn = db.begin(Manner::durable("delete"));
-            txn.delete(&keyspace, row?.key())?;
-            txn.commit()?;
-        }
-        Ok(())
-    };
-    match forget() {
-        Err(Error::Denied(_)) => Ok(()),
-        forgotten => Ok(forgotten?),
-    }
-}
-
 /// Returns the keyspace of the notes, if the user may write a note with this key there.
 fn writable(db: &Store, key: &str) -> holm::Result<Keyspace> {
     let keyspace = db.keyspace(NOTES_KEYSPACE)?;
@@ -270,6 +256,7 @@ mod tests {
         let mut note = Note::new(FileFormat::Csv, &shape);
         let columns = vec!["id".to_string(), "name".to_string()];
         note.header = Some(Header { dialect: Dialect::of(b';'), columns });
+        note.first_key = Some(vec![0xff, 0]);
         note.place = Place { offset: 1 << 40, crc: u32::MAX, line: 7 };
         assert_eq!(Note::decode(note.encode().to_string().as_bytes()), Some(note.clone()));
         assert_eq!(Note::decode(b"{}"), None);

@@ -266,7 +266,7 @@ impl Session {
             write(&mut open.txn)?;
             return screen.done();
         }
-        let mut txn = self.db.begin(Manner::of("shell"));
+        let mut txn = self.db.begin(Manner::durable("shell"));
         write(&mut txn)?;
         screen.committed(txn.commit()?)
     }
@@ -296,7 +296,7 @@ impl Session {
         let manner = Manner {
             is_read_only: modes.contains(&Mode::Readonly),
             is_snapshot: modes.contains(&Mode::Snapshot),
-            ..Manner::of("shell")
+            ..Manner::durable("shell")
         };
         self.is_missing = false;
         let (txn, savepoints) = (self.db.begin(manner), Vec::new());
