@@ -82,9 +82,9 @@ enum Change {
     /// Moves a copy of a shard from one node to another, and waits until its data is there.
     ///
     /// It stays there until `holm cluster release`, until one of its nodes leaves or is drained, or
-    /// until --replicas changes.
-    /// If this command is ended, the move goes on. If the copy was there already, zones and
-    /// load may still move it. A shard that is split off later is free to move, too.
+    /// until --replicas changes. If this command is ended, the move goes on. If the copy was there
+    /// already, zones and load may still move it. A shard that is split off later is free to move,
+    /// too.
     Move {
         /// The number of the shard, as `holm cluster shards` shows it.
         shard: u64,

@@ -133,7 +133,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     bar.finish_and_clear();
     let Restored { timestamp, rows, keyspaces, in_part } = restored;
     if has_prefix && rows == 0 {
-        say("no key with this prefix was restored");
+        say("no key with this prefix was restored: check --prefix, and the moment in --to");
     }
     for name in in_part {
         say(&format!(

@@ -253,7 +253,8 @@ fn warn_of_wider(db: &Store, name: &str, revoked: &Grant) {
     let users = db.users().unwrap_or_default();
     let grants = users.iter().filter(|user| user.name == name).flat_map(|user| &user.grants);
     for wider in grants.filter(includes) {
-        say(&format!("{name} may still do that, by the right `{}`", described(wider)));
+        let wider = described(wider);
+        say(&format!("{name} may still do that, by the right `{wider}`: revoke that one, too"));
     }
 }
 

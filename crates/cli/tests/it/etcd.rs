@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::bed::Bed;
 use crate::cluster::{can_lose, lead, node, three_in, until, wait_for};
-use crate::served::page;
+use crate::served::{Served, page};
 use crate::sharded::leaders;
 
 pub(crate) fn post(address: &str, path: &str, body: &Value) -> Value {
@@ -21,6 +21,13 @@ pub(crate) fn post(address: &str, path: &str, body: &Value) -> Value {
     stream.read_to_string(&mut answer).unwrap();
     let (_, text) = answer.split_once("\r\n\r\n").unwrap();
     serde_json::from_str(text).unwrap_or_else(|_| panic!("{answer}"))
+}
+
+/// Starts a server with the API of etcd. Returns it, and the address of that API.
+fn serve(bed: &Bed, directory: &str) -> (Served, String) {
+    let mut served = node(bed, directory, &["--etcd", "127.0.0.1:0"]);
+    let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+    (served, url.strip_prefix("http://").unwrap().to_string())
 }
 
 #[test]
@@ -58,14 +65,9 @@ fn a_node_without_a_quorum_answers_serializable_reads_under_its_own_id() {
 #[test]
 fn in_a_restored_database_earlier_revisions_are_compacted() {
     let bed = Bed::new();
-    let serve = |name| {
-        let mut served = node(&bed, name, &["--etcd", "127.0.0.1:0"]);
-        let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
-        (served, url.strip_prefix("http://").unwrap().to_string())
-    };
     let put =
         |address: &str, value| post(address, "kv/put", &json!({"key": "YQ==", "value": value}));
-    let (original, address) = serve("db");
+    let (original, address) = serve(&bed, "db");
     ["MQ==", "Mg=="].into_iter().for_each(|value| _ = put(&address, value));
     bed.ok(&["--db", &original.url(), "backup", "target"]);
     // As if it had served this API before.
@@ -74,7 +76,7 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
     bed.ok(&["--db", "used", "delete", "other"]);
     for name in ["new", "used"] {
         bed.ok(&["--db", name, "restore", "target"]);
-        let (_restored, address) = serve(name);
+        let (_restored, address) = serve(&bed, name);
         let next = put(&address, "Mw==");
         let next: u64 = next["header"]["revision"].as_str().unwrap().parse().unwrap();
         assert!((1 << 40..10u64.pow(14)).contains(&next), "{name}: {next}");
@@ -90,12 +92,7 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
 #[test]
 fn its_rows_are_replaced_only_while_no_server_has_them() {
     let bed = Bed::new();
-    let serve = || {
-        let mut served = node(&bed, "db", &["--etcd", "127.0.0.1:0"]);
-        let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
-        (served, url.strip_prefix("http://").unwrap().to_string())
-    };
-    let (served, address) = serve();
+    let (served, address) = serve(&bed, "db");
     let url = served.url();
     post(&address, "kv/put", &json!({"key": "YQ==", "value": "MQ=="}));
     bed.ok(&["--db", &url, "backup", "target"]);
@@ -118,7 +115,7 @@ fn its_rows_are_replaced_only_while_no_server_has_them() {
     for command in [&["holds", "release", "etcd"][..], &delete, &restore] {
         bed.ok(&[&["--db", "db"], command].concat());
     }
-    let (_served, address) = serve();
+    let (_served, address) = serve(&bed, "db");
     let found = post(&address, "kv/range", &json!({"key": "YQ=="}));
     assert_eq!(found["kvs"][0]["value"], "MQ==", "{found}");
     assert!(found["header"]["revision"].as_str().unwrap().len() > 10, "{found}");
@@ -128,12 +125,7 @@ fn its_rows_are_replaced_only_while_no_server_has_them() {
 #[test]
 fn the_lease_of_a_restored_key_is_there_from_the_first_answer() {
     let bed = Bed::new();
-    let serve = |directory| {
-        let mut served = node(&bed, directory, &["--etcd", "127.0.0.1:0"]);
-        let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
-        (served, url.strip_prefix("http://").unwrap().to_string())
-    };
-    let (served, address) = serve("db");
+    let (served, address) = serve(&bed, "db");
     post(&address, "lease/grant", &json!({"ID": 7, "TTL": 600}));
     post(&address, "kv/put", &json!({"key": b"/app/a", "value": [], "lease": 7}));
     bed.ok(&["--db", &served.url(), "backup", "target"]);
@@ -144,7 +136,7 @@ fn the_lease_of_a_restored_key_is_there_from_the_first_answer() {
     let said = restore("none", "/app/");
     assert!(said.contains(r"--prefix '\x01/app/'") && said.contains("no key with this"), "{said}");
     assert_eq!(restore("copy", r"\x01/app/"), "");
-    let (_served, address) = serve("copy");
+    let (_served, address) = serve(&bed, "copy");
     let lease = post(&address, "lease/timetolive", &json!({"ID": 7, "keys": true}));
     assert_eq!([&lease["grantedTTL"], &lease["keys"][0]], ["3600", "L2FwcC9h"], "{lease}");
 }

@@ -34,7 +34,7 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// For so long, one node more than copies may be there only to replace another.
+/// How long the replacement of a machine may take. The cluster has one extra node meanwhile.
 const REPLACED_WITHIN: Duration = Duration::from_secs(30 * 60);
 
 /// What a shard may have before it is split.
@@ -72,8 +72,8 @@ impl Limits {
 struct OneMore(Option<Instant>);
 
 impl OneMore {
-    /// Returns the number of nodes that count for the first split. That makes all calls dearer,
-    /// and above a gigabyte no merge would undo it.
+    /// Returns the number of nodes that count for the first split: a new extra node does not.
+    /// That split makes all calls dearer, and above a gigabyte no merge would undo it.
     fn lasting(&mut self, nodes: usize, copies: usize, now: Instant) -> usize {
         self.0 = (nodes == copies + 1).then(|| self.0.unwrap_or(now));
         if self.0.is_some_and(|since| now - since < REPLACED_WITHIN) { copies } else { nodes }

@@ -9,10 +9,10 @@
 //!   together    write [1 2 3] . . [1 2 3 4 5 6] . . [1 2 3 4 5 6]        . the leader waits
 //! ```
 //!
-//! That pays if they are back sooner than a write takes, so it yields for that long, or for twice
-//! as long while one is under way. Threads that come at random make it wait in vain, and threads
-//! that compute make it wait longer: both have a budget ([`Losses`]). With 8 threads and writes of
-//! 90 µs there are 1.3 times as many commits, for a fifth less processor time each.
+//! That pays if the others are back sooner than a write takes. So the leader yields for the time of
+//! one write, or of two while another write is under way. Time is lost if the others do not come,
+//! or if a thread that computes keeps the processor; both have a budget ([`Losses`]). With 8
+//! threads and writes of 90 µs there are a quarter more commits, each for less processor time.
 
 use std::ops::Range;
 use std::time::Duration;

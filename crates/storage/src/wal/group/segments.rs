@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   zeros ──► prepared ──► active ──► older ──► released by a flush ──► removed
-//!                ▲                                 │                       ▲ when idle
+//!                ▲                                 │                       ▲ when calm
 //!                └──────────── renamed ───────── spare ────────────────────┘
 //! ```
 //!
