@@ -222,7 +222,7 @@ pub enum Choice {
     Nothing,
     /// Tables change their level without being read: apply [`Plan::edit`].
     Move(Plan),
-    /// Tables are merged: call [`run`].
+    /// Tables are merged: call [`run()`].
     Merge(Plan),
     /// Tables hold no version that a reader can see, and are dropped: apply [`Plan::edit`].
     Drop(Plan),

@@ -19,10 +19,9 @@ use super::tables::NewTables;
 use super::values::{Saver, Values};
 use crate::Result;
 use crate::compaction::garbage::{Fate, Rule};
-use crate::directory::{FileKind, NewFile};
 use crate::manifest::{Edit, TableMeta};
 use crate::open_files::DataFile;
-use crate::table::{Entry, Table, TableBuilder, TableContext, TableOptions, WholeEntries};
+use crate::table::{Entry, Table, TableBuilder, TableContext, WholeEntries};
 use crate::version::LEVELS;
 
 /// Writes the intact entries of the tables to new ones of the last level. Of each key only the
@@ -124,8 +123,7 @@ impl RunWriter<'_> {
             self.finish_table()?;
         }
         if self.builder.is_none() {
-            let NewFile { number, file, path } = new.create(FileKind::Table)?;
-            self.builder = Some((number, TableBuilder::new(file, &path, TableOptions::default())));
+            self.builder = Some(new.begin_table()?);
         }
         let (_, builder) = self.builder.as_mut().expect("a table is open");
         builder.add(entry.key, entry.ts, value).map(|()| true)

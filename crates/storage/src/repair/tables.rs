@@ -196,19 +196,19 @@ pub(super) fn rewrite(
     for meta in broken {
         edit.removed.push(meta.number);
         let mut whole = WholeEntries::new(Table::open(new.disk, &new.path(meta.number))?);
-        if !whole.next()? {
-            continue;
+        // Begun with the first entry that is kept: all values may be lost.
+        let mut begun = None;
+        while whole.next()?
+            && let Some(entry) = whole.entry()
+        {
+            let Some(value) = saver.save(new, entry.key, entry.value)? else { continue };
+            let (_, builder) = match &mut begun {
+                Some(begun) => begun,
+                None => begun.insert(new.begin_table()?),
+            };
+            builder.add(entry.key, entry.ts, value)?;
         }
-        let NewFile { number, file, path } = new.create(FileKind::Table)?;
-        let mut builder = TableBuilder::new(file, &path, TableOptions::default());
-        while let Some(entry) = whole.entry() {
-            if let Some(value) = saver.save(new, entry.key, entry.value)? {
-                builder.add(entry.key, entry.ts, value)?;
-            }
-            if !whole.next()? {
-                break;
-            }
-        }
+        let Some((number, builder)) = begun else { continue };
         let table = TableMeta::new(number, meta.level, &builder.finish()?);
         let table = table.placed(meta.tree, meta.run);
         edit.added.push(match meta.ts_override {
@@ -245,6 +245,12 @@ impl NewTables<'_> {
 
     pub(super) fn path(&self, number: u64) -> PathBuf {
         self.folder.join(table_name(number))
+    }
+
+    /// Creates a table, and returns its number and its builder.
+    pub(super) fn begin_table(&mut self) -> Result<(u64, TableBuilder)> {
+        let NewFile { number, file, path } = self.create(FileKind::Table)?;
+        Ok((number, TableBuilder::new(file, &path, TableOptions::default())))
     }
 
     pub(super) fn new_number(&mut self) -> u64 {

@@ -731,6 +731,21 @@ fn a_value_file_that_is_missing_loses_what_it_held() {
     check_values(&disk);
 }
 
+/// The repair wrote a table without entries, with which the database did not open.
+#[test]
+fn a_bulk_load_that_loses_all_its_values_leaves_no_table() {
+    let disk = database();
+    let engine = open(&disk).unwrap();
+    let mut writer = engine.bulk_write();
+    let value = Vec::from_iter((0..20_000u32).flat_map(u32::to_le_bytes));
+    writer.add(b"large", &value).unwrap();
+    engine.add_bulk(&mut writer.finish().unwrap(), Timestamp::from_raw(601)).unwrap();
+    engine.close().unwrap();
+    drop(engine);
+    repair(&disk, &file_of(&disk, ".values"), 1000);
+    assert_eq!(keys_in(&disk).len(), 600);
+}
+
 #[test]
 fn a_damaged_manifest_loses_no_value() {
     let disk = database_of_values();
