@@ -27,7 +27,7 @@ use crate::part::{Record, Records, unpack};
 use crate::place::Place;
 use crate::replaced::split_off_replaced;
 use crate::save::new_id;
-use crate::set::{FORMAT, Kind, Part, Set, lead};
+use crate::set::{FORMAT, Kind, Part, Set, lead, moments, stranded};
 use crate::time;
 
 const ABOUT: &str = "holm-backups.json";
@@ -174,7 +174,9 @@ impl Backups {
         key: Option<Key>,
     ) -> Result<std::result::Result<Backups, Option<Key>>> {
         let Some(about) = place.get(ABOUT).await? else { return Ok(Err(key)) };
-        let about: About = decode(&place.full(ABOUT), &about)?;
+        let about: About = decode(&place.full(ABOUT), &about).map_err(|error| {
+            error.advising("move it elsewhere, and the next command says what to write there")
+        })?;
         check_format(&place.full(ABOUT), about.format)?;
         let name = place.name();
         match (about.sealed, &key) {
@@ -254,23 +256,16 @@ impl Backups {
     pub(crate) async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let Some(contents) = self.place.get(name).await? else { return Ok(None) };
         let place = self.place.full(name);
-        let contents = match &self.key {
-            Some(key) => match key.open(name, &contents) {
-                Some(opened) => Bytes::from(opened),
-                None => {
-                    let what = "its key is another one, or it was changed".to_string();
-                    return Err(Error::Damaged { place, what });
-                }
-            },
-            None => contents,
-        };
-        decode(&place, &contents).map(Some).map_err(|error| match error {
-            Error::Damaged { place, what } => {
-                let advice = "to use the other backups, move it and its files in parts/ elsewhere";
-                Error::Damaged { place, what: format!("{what}: {advice}") }
+        let read = match self.key.as_ref().map(|key| key.open(name, &contents)) {
+            Some(Some(opened)) => decode(&place, &opened),
+            Some(None) => {
+                let what = "it was changed or renamed, or its key is another one".to_string();
+                Err(Error::Damaged { place, what })
             }
-            error => error,
-        })
+            None => decode(&place, &contents),
+        };
+        let advice = "to use the other backups, move it and its files in parts/ elsewhere";
+        read.map(Some).map_err(|error| error.advising(advice))
     }
 
     /// Returns all sets, the oldest first.
@@ -336,6 +331,8 @@ impl Backups {
             let mut read = stream::iter(read).buffered(AT_ONCE);
             while let Some(found) = read.try_next().await? {
                 let Some((file, mut set)) = found else { continue };
+                // A file may have been renamed, and is looked for and deleted by this name.
+                set.id = file.trim_suffix(".json").to_string();
                 match lists.get(&set.keyspaces) {
                     Some(same) => set.keyspaces = Arc::clone(same),
                     None => _ = lists.insert(Arc::clone(&set.keyspaces)),
@@ -383,11 +380,21 @@ impl Backups {
         crate::set::gap(sets).map_or(Ok(()), damaged)
     }
 
+    /// Checks that a full backup leads to each of these sets, the oldest first. Reads no file.
+    ///
+    /// # Errors
+    /// `Damaged` if a set between them is missing.
+    pub fn check_chains(&self, sets: &[Set]) -> Result<()> {
+        self.check_chain(sets)?;
+        let damaged = |what| Err(Error::Damaged { place: self.place.full(SETS), what });
+        stranded(sets).map_or(Ok(()), damaged)
+    }
+
     /// Reads everything back and compares it with what was noted when it was written.
     ///
     /// # Errors
-    /// `Damaged` for the first file that is not as it was; `Invalid` if there is no backup; errors
-    /// of the place.
+    /// `Damaged` for the first file that is not as it was, or a set that is missing; `Invalid` if
+    /// there is no backup; errors of the place.
     pub async fn verify(&self, mut progress: impl FnMut(&Checked)) -> Result<Checked> {
         let (mut checked, mut read) = (Checked::default(), BTreeSet::new());
         'listing: for _ in 0..ATTEMPTS {
@@ -405,7 +412,7 @@ impl Backups {
                 }
                 read.insert(set.id.clone());
             }
-            return Ok(checked);
+            return self.check_chains(&sets).map(|()| checked);
         }
         Err(self.changes_too_fast())
     }
@@ -467,18 +474,16 @@ impl Backups {
             // Otherwise the last backup that can be restored might go.
             let parts = stream::iter(kept.parts.clone());
             let reads = parts.map(|part| async move { self.file_of(&part).await.map(drop) });
-            reads.buffered(AT_ONCE / 2).try_collect::<()>().await.map_err(|mut error| {
-                if let Error::Damaged { what, .. } = &mut error {
-                    what.push_str(
-                        "; nothing is pruned until a later full backup is old enough: make one, \
-                         if there is none",
-                    );
-                }
-                error
+            reads.buffered(AT_ONCE / 2).try_collect::<()>().await.map_err(|error| {
+                error.advising(
+                    "nothing is pruned until a later full backup is old enough: make one, if there \
+                     is none",
+                )
             })?;
         }
         let mut pruned = Pruned::default();
-        for set in sets.iter().filter(|set| !is_needed(set)) {
+        // The newest first, so that an interruption leaves no changes without their full backup.
+        for set in sets.iter().rev().filter(|set| !is_needed(set)) {
             self.remove(set).await?;
             pruned.sets += 1;
             pruned.bytes += set.bytes();
@@ -572,33 +577,6 @@ async fn check_has_no_sets(place: &Place, id: &str) -> Result<()> {
         serde_json::json!(about)
     );
     Err(Error::Place { place: place.full(ABOUT), what })
-}
-
-/// Returns the moments to which sets lead that are sorted by their ends.
-fn moments(sets: &[Set]) -> Vec<(Timestamp, Timestamp)> {
-    let mut moments: Vec<(Timestamp, Timestamp)> = Vec::new();
-    for set in sets {
-        if moments.last().is_some_and(|(_, end)| *end >= set.through) {
-            continue;
-        }
-        // A log joins all moments that lie in it.
-        while set.kind == Kind::Log
-            && let [.., (_, before), _] = &moments[..]
-            && *before >= set.from
-        {
-            moments.pop();
-        }
-        let last = moments.last_mut();
-        match (set.kind, last) {
-            (Kind::Log, Some((_, end))) if *end >= set.from => *end = set.through,
-            (Kind::Changes, Some((_, end))) if *end >= set.from => {
-                moments.push((set.through, set.through));
-            }
-            (Kind::Full, _) => moments.push((set.through, set.through)),
-            _ => {}
-        }
-    }
-    moments
 }
 
 fn check_format(place: &str, format: u32) -> Result<()> {

@@ -66,6 +66,14 @@ impl Error {
             false => Error::Place { place, what },
         }
     }
+
+    /// Adds what to do about it, if it is damage.
+    pub(crate) fn advising(mut self, advice: &str) -> Error {
+        if let Error::Damaged { what, .. } = &mut self {
+            *what = format!("{what}; {advice}");
+        }
+        self
+    }
 }
 
 pub(crate) fn invalid<T>(what: impl Into<String>) -> Result<T> {

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use base::Timestamp;
+use base::{Timestamp, text};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, invalid};
@@ -128,7 +128,8 @@ impl Set {
     }
 }
 
-/// Returns the sets that lead to a moment, in order, or to the newest one.
+/// Returns the sets that lead to a moment, in order, or to the newest one. They are sorted by their
+/// ends.
 ///
 /// # Errors
 /// `Invalid`, with the nearest moments that there are.
@@ -163,7 +164,7 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
     match to {
         // A date stands for the end of its millisecond, and backups are listed by their dates.
         Some(to) if at < to && to != time::end_of_ms(at.wall_ms()) => {
-            let later = sets.iter().map(|set| set.through).filter(|ts| *ts > to).min();
+            let later = moments(sets).into_iter().map(|(begin, _)| begin).find(|ts| *ts > to);
             Err(Error::Invalid(match later {
                 Some(later) => format!(
                     "that moment lies between two backups: {} and {} can be restored; \
@@ -182,6 +183,33 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
     }
 }
 
+/// Returns the moments to which sets lead that are sorted by their ends.
+pub(crate) fn moments(sets: &[Set]) -> Vec<(Timestamp, Timestamp)> {
+    let mut moments: Vec<(Timestamp, Timestamp)> = Vec::new();
+    for set in sets {
+        if moments.last().is_some_and(|(_, end)| *end >= set.through) {
+            continue;
+        }
+        // A log joins all moments that lie in it.
+        while set.kind == Kind::Log
+            && let [.., (_, before), _] = &moments[..]
+            && *before >= set.from
+        {
+            moments.pop();
+        }
+        let last = moments.last_mut();
+        match (set.kind, last) {
+            (Kind::Log, Some((_, end))) if *end >= set.from => *end = set.through,
+            (Kind::Changes, Some((_, end))) if *end >= set.from => {
+                moments.push((set.through, set.through));
+            }
+            (Kind::Full, _) => moments.push((set.through, set.through)),
+            _ => {}
+        }
+    }
+    moments
+}
+
 /// Says where a set is missing, if the newest one cannot be restored because of that.
 pub(crate) fn gap(sets: &[Set]) -> Option<String> {
     let newest = sets.iter().map(|set| set.through).max()?;
@@ -194,6 +222,34 @@ pub(crate) fn gap(sets: &[Set]) -> Option<String> {
          restores what is before, and `holm backup` makes a full backup",
         time::show(end)
     ))
+}
+
+/// Says which sets no full backup leads to, if there are any. They are sorted by their ends.
+pub(crate) fn stranded(sets: &[Set]) -> Option<String> {
+    let moments = moments(sets);
+    let is_stranded = |ts: &Timestamp| {
+        let around = moments.get(moments.partition_point(|(_, end)| end < ts));
+        around.is_none_or(|(begin, _)| begin > ts)
+    };
+    let ends = Vec::from_iter(sets.iter().map(|set| set.through).filter(is_stranded));
+    Some(format!(
+        "{} up to {} cannot be restored, because one before {} is missing: bring its files back, \
+         or wait until `holm backup prune` deletes them. The newest moment can be restored",
+        text::count(ends.len() as u64, "backup"),
+        time::show(*ends.last()?),
+        time::show(*ends.first()?)
+    ))
+}
+
+/// Says what can be restored in place of a moment whose way has a damaged set.
+pub(crate) fn way_around(sets: &[Set], damaged: &Set, to: Timestamp) -> Option<String> {
+    let others = Vec::from_iter(sets.iter().filter(|set| set.id != damaged.id).cloned());
+    let (_, end) = moments(&others).into_iter().rfind(|(begin, _)| *begin <= to)?;
+    let aside = format!("move sets/{}.json elsewhere, and restore again", damaged.id);
+    Some(match end >= to {
+        true => format!("other backups lead to the same moment: {aside}"),
+        false => format!("other backups lead to {}: {aside} with --to @{end}", time::show(end)),
+    })
 }
 
 fn told(ts: Timestamp) -> String {
@@ -245,6 +301,29 @@ pub(crate) mod tests {
             crate::save::is_full_due(&[full, with(set(Kind::Log, 1, 2), 99_999, mib << 20)])
         });
         assert_eq!(is_due, [false, true]);
+    }
+
+    /// A check called them sound, and a restore advised one that it refused then.
+    #[test]
+    fn sets_behind_a_missing_one_are_named_and_not_advised() {
+        let chain = [(1, 2), (2, 3), (3, 4)].map(|(from, to)| set(Kind::Changes, from, to));
+        let mut sets = [&[set(Kind::Full, 0, 1)], &chain[..], &[set(Kind::Full, 0, 9)]].concat();
+        assert_eq!(stranded(&sets), None);
+        sets.remove(1);
+        assert!(stranded(&sets).unwrap().starts_with("2 backups up to"));
+        let said = lead(&sets, Some(Timestamp::from_raw(3))).unwrap_err().to_string();
+        assert!(said.contains("(@1) and") && said.contains("(@9) can"), "{said}");
+    }
+
+    #[test]
+    fn the_way_around_a_damaged_set_is_told() {
+        use Kind::{Full, Log};
+        let sets = [set(Full, 0, 1), set(Log, 1, 5), set(Full, 0, 5), set(Log, 5, 9)];
+        let around =
+            |damaged: usize, to| way_around(&sets, &sets[damaged], Timestamp::from_raw(to));
+        assert!(around(2, 9).unwrap().contains("the same moment: move sets/0-5.json"));
+        assert!(around(3, 9).unwrap().ends_with("--to @5"));
+        assert_eq!(around(0, 3), None);
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::error::{Error, Result, invalid};
 use crate::lifetimes::Lifetimes;
 use crate::part::Record;
 use crate::save::new_id;
-use crate::set::{Kind, Set, lead};
+use crate::set::{Kind, Set, lead, way_around};
 
 /// Transactions at once, where no key is written twice.
 const BATCHES_AT_ONCE: usize = 4;
@@ -160,7 +160,10 @@ impl Backups {
                     filler.wait(0).await?;
                     return Ok(false);
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    let around = way_around(&sets, set, to);
+                    return Err(around.iter().fold(error, |error, it| error.advising(it)));
+                }
             }
         }
         Ok(true)

@@ -330,6 +330,62 @@ async fn the_advice_for_a_lost_first_file_knows_of_a_key_that_was_not_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_check_notices_a_missing_backup_before_the_last_full_one() {
+    let (mut world, backups, first) = saved(14).await;
+    for is_full in [false, true] {
+        world.work(5).await;
+        backups.save(&world.db, &SaveOptions { is_full, ..SaveOptions::default() }).await.unwrap();
+    }
+    backups.verify(|_| {}).await.unwrap();
+    std::fs::remove_file(world.target(&format!("b/sets/{}.json", first.id))).unwrap();
+    let said = backups.verify(|_| {}).await.unwrap_err().to_string();
+    assert!(said.contains("1 backup up to"), "{said}");
+    backups.prune(Duration::ZERO).await.unwrap();
+    backups.verify(|_| {}).await.unwrap();
+}
+
+/// It passed for a replaced one: backups built on it, and a restore of it never ended.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_description_counts_like_any_other() {
+    let (mut world, backups, first) = saved(15).await;
+    let file = |suffix: &str| world.target(&format!("b/sets/{}{suffix}.json", first.id));
+    std::fs::rename(file(""), file(" (1)")).unwrap();
+    restored(&backups, None).await.unwrap();
+    std::fs::remove_file(world.target(&format!("b/parts/{}-000000", first.id))).unwrap();
+    world.work(5).await;
+    let next = backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    assert_eq!(next.kind, Kind::Full);
+    assert_matches!(restored(&backups, Some(first.through)).await, Err(Error::Damaged { .. }));
+    backups.prune(Duration::ZERO).await.unwrap();
+    assert_eq!(backups.sets().await.unwrap(), [next]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_damaged_file_that_stops_a_restore_comes_with_advice() {
+    let world = World::new(16).await;
+    let (target, file) = (world.target("b"), world.target("key"));
+    std::fs::write(&file, "07".repeat(32)).unwrap();
+    let key = || Some(holm_backup::Key::read(file.as_ref()).unwrap());
+    let backups = Backups::open_or_create(&target, key()).await.unwrap();
+    let (mut world, mut sets) = (world, Vec::new());
+    for _ in 0..2 {
+        world.work(5).await;
+        let full = SaveOptions { is_full: true, ..SaveOptions::default() };
+        sets.push(backups.save(&world.db, &full).await.unwrap());
+    }
+    for (file, advice) in [
+        (format!("parts/{}-000000", sets[1].id), format!("with --to @{}", sets[0].through)),
+        (format!("sets/{}.json", sets[0].id), "to use the other backups".into()),
+        ("holm-backups.json".into(), "move it elsewhere".into()),
+    ] {
+        std::fs::write(world.target(&format!("b/{file}")), "x").unwrap();
+        let restore = async { restored(&Backups::open(&target, key()).await?, None).await };
+        let said = restore.await.unwrap_err().to_string();
+        assert!(said.contains(&advice), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stray_files_are_no_descriptions() {
     let (world, backups, _) = saved(8).await;
     for folder in ["sets", "unfinished"] {

@@ -285,6 +285,9 @@ fn list(context: &mut Context, place: &Place) -> Result {
             count(incomplete as u64, "backup")
         ));
     }
+    if let Err(broken) = backups.check_chains(&sets) {
+        say(&broken.to_string());
+    }
     if context.output.is_json() {
         return sets.iter().try_for_each(|set| context.output.json(&json(set)));
     }
