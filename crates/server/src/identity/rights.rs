@@ -101,7 +101,8 @@ impl Table {
                 // Most keys of a message are under one grant for reads and one for writes.
                 let last = &mut last[usize::from(touch.right == Right::Write)];
                 *last = last.iter().copied().chain(grants).find(|grant| allows(grant, &touch));
-                refusal = last.is_none().then(|| refuse(name, &touch));
+                let is_allowed = last.is_some() || allow_together(grants, &touch);
+                refusal = (!is_allowed).then(|| refuse(name, &touch));
             }
         });
         refusal.map_or(Ok(()), |what| Err(denied(what)))
@@ -123,9 +124,30 @@ impl Table {
     }
 }
 
+/// Returns true if a grant has the right and the keyspace, whatever its keys.
+fn concerns(grant: &Grant, touch: &Touch<'_>) -> bool {
+    grant.right() == touch.right && (grant.keyspace.is_empty() || grant.keyspace == touch.keyspace)
+}
+
+/// Returns true if neighbouring grants cover a range. A client joins the ranges that it has read.
+fn allow_together(grants: &[Grant], touch: &Touch<'_>) -> bool {
+    let concerned = grants.iter().filter(|grant| concerns(grant, touch));
+    let mut prefixes = Vec::from_iter(concerned.map(|grant| &grant.prefix[..]));
+    prefixes.sort_unstable();
+    let mut rest = touch.keys.clone();
+    for granted in prefixes.into_iter().map(KeyRange::prefix) {
+        if granted.contains(&rest.start) {
+            match granted.end.clone().filter(|_| !granted.covers(&rest)) {
+                Some(end) => rest.start = end,
+                None => return true,
+            }
+        }
+    }
+    false
+}
+
 fn allows(grant: &Grant, touch: &Touch<'_>) -> bool {
-    grant.right() == touch.right
-        && (grant.keyspace.is_empty() || grant.keyspace == touch.keyspace)
+    concerns(grant, touch)
         // Few get past this, and need a range.
         && (touch.keys.start.starts_with(&grant.prefix) || touch.keys.is_empty())
         && (grant.prefix.is_empty() || KeyRange::prefix(&grant.prefix[..]).covers(&touch.keys))

@@ -81,6 +81,23 @@ fn only_who_may_write_a_range_holds_its_writers_back() {
     assert!(!may(&grants, &told) && may(&[grant(Right::Administer, "", "")], &told));
 }
 
+/// A commit was denied after scans of `tenant1` and `tenant2`, which were allowed.
+#[test]
+fn neighbouring_rights_cover_a_range_together() {
+    let mut grants = Vec::from(["t2", "t1", "t1x", "t4"].map(|it| grant(Right::Read, "k", it)));
+    grants.extend([grant(Right::Write, "k", "t3"), grant(Right::Read, "other", "t3")]);
+    let allowed = |start, end| {
+        let ranges = Vec::from_iter(span(start, end));
+        let reads = vec![ReadSet { ranges, ..set("t1") }];
+        may(&grants, &CommitRequest { reads, ..Default::default() })
+    };
+    assert!(allowed("t1", Some("t3")) && allowed("t1y", Some("t25")));
+    for (start, end) in [("t1", Some("t3\0")), ("t0", Some("t3")), ("t2", Some("t5")), ("t1", None)]
+    {
+        assert!(!allowed(start, end), "{start}..{end:?}");
+    }
+}
+
 /// Whether a request may be made with some rights.
 type Allowed = Box<dyn Fn(&[Grant]) -> bool>;
 
