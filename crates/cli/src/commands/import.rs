@@ -73,11 +73,11 @@ use crate::table::{count, grouped};
 ///
 /// Nothing is promised before the closing line; it says that all records are durable. Into an empty
 /// keyspace of a directory, all records are imported at once or, if it is interrupted, none. On a
-/// server, with --batches, and into a keyspace that has rows, they come bit by bit, and an import
-/// that was interrupted goes on where it was with --continue, once the part of the input before
-/// that place was found to be the same. Of records with equal keys the last one stays, and the
-/// closing line counts the others. Imports can run beside each other, and the later write of a key
-/// stays: end one that hangs before you continue it.
+/// server, with --batches, and into a keyspace that is hashed or has rows, they come bit by bit,
+/// and an import that was interrupted goes on where it was with --continue, once the part of the
+/// input before that place was found to be the same. Of records with equal keys the last one stays,
+/// and the closing line counts the others. Imports can run beside each other, and the later write
+/// of a key stays: end one that hangs before you continue it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file; `-` is standard input.

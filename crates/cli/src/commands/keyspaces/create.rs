@@ -30,7 +30,7 @@ pub(crate) struct Args {
 
     /// Spreads the keys over so many buckets, from 2 to 1024, which cannot change later. For keys
     /// that rise, such as times and counters: on a cluster the buckets are in shards on all nodes.
-    /// Every command works as without, and scans look into all buckets.
+    /// Every command works as without, but scans look into all buckets, and imports take batches.
     #[arg(long, value_name = "BUCKETS", value_parser = buckets())]
     hash: Option<u32>,
 }
