@@ -12,7 +12,7 @@ use rustix::net::sockopt;
 use tls::NodeCerts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
@@ -60,6 +60,32 @@ pub struct Tls {
     pub requires_client_certs: bool,
 }
 
+/// The connections of clients. Clones share them.
+#[derive(Clone, Default)]
+pub struct Connections(watch::Sender<bool>);
+
+impl Connections {
+    /// Closes all of them, and later ones at once. Clients take that as "unavailable", and go to
+    /// another server. A call whose task is dropped first would end as cancelled or as a success,
+    /// and the client of Go does not resume such a watch.
+    pub async fn close(&self) {
+        self.0.send_replace(true);
+        self.0.closed().await;
+    }
+
+    /// Serves one in a task of its own.
+    fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {
+        let mut closing = self.0.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                Ok(_) = closing.wait_for(|is_closing| *is_closing) => {}
+                () = serving => {}
+            }
+        });
+    }
+}
+
 /// Accepts connections until the process ends.
 pub(crate) async fn accept(
     listener: TcpListener,
@@ -68,6 +94,7 @@ pub(crate) async fn accept(
     connections_max: usize,
 ) {
     let connections = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
+    let open = api.server.as_ref().map(|server| server.connections.clone()).unwrap_or_default();
     let mut is_full = false;
     loop {
         let stream = match listener.accept().await {
@@ -94,7 +121,7 @@ pub(crate) async fn accept(
         };
         is_full = false;
         let serving = welcome(stream, api.clone(), tls.clone());
-        tokio::spawn(async move {
+        open.spawn(async move {
             let _permit = permit;
             serving.await;
         });
@@ -236,6 +263,22 @@ pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A server that stopped ended one watch in a hundred for good.
+    #[tokio::test]
+    async fn all_connections_are_gone_once_they_are_closed() {
+        let (connections, socket) = (Connections::default(), Arc::new(()));
+        for _ in 0..2 {
+            let held = socket.clone();
+            connections.spawn(async move {
+                let _held = held;
+                std::future::pending().await
+            });
+            tokio::task::yield_now().await;
+            connections.close().await;
+            assert_eq!(Arc::strong_count(&socket), 1);
+        }
+    }
 
     /// With that type of content, a page got past the refusal of the gateway.
     #[test]

@@ -89,7 +89,7 @@ use futures_util::future::BoxFuture;
 use holm_client::{Admin, Database};
 use tokio::net::TcpListener;
 
-pub use crate::connection::Tls;
+pub use crate::connection::{Connections, Tls};
 pub use crate::locks::Waiters;
 pub use crate::recovery::LastRecovery;
 pub use crate::relay::{Peers, TakeRelayed};
@@ -160,6 +160,8 @@ pub struct Server {
     pub tell_importing: Arc<dyn Fn(bool) + Send + Sync>,
     /// The calls that it ends before it stops.
     pub waiters: Waiters,
+    /// The connections that it closes then.
+    pub connections: Connections,
 }
 
 /// Returns the copy that a node has of some keyspaces, if it has one.

@@ -1,7 +1,8 @@
 //! Watches that catch up: they get what the feed no longer has from the database's past.
 //!
 //! Each needs a watch of the database for that, with megabytes of memory. So the server has a
-//! limited number of places, and a watch whose client is slow gives its place up if none is free.
+//! limited number of places. A watch whose client is slow gives its place up if none is free, and
+//! also if that client has stopped reading.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -23,6 +24,9 @@ pub(crate) const REPLAYS_MAX: usize = 32;
 /// Time of waiting for its client after which a watch gives way to others. The time that it has
 /// read is added twice, because it may have to read as much again.
 const TURN: Duration = Duration::from_secs(1);
+
+/// Further time after which it does so although places are free.
+const STALLED: Duration = Duration::from_secs(10);
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -150,12 +154,13 @@ async fn replay(
             }
             let since = Instant::now();
             let mut turn_ends = began + TURN + 3 * (since - began).saturating_sub(waited);
+            let stalled_at = turn_ends.max(since) + STALLED;
             let mut told = pin!(tell(api, out, watcher, commits));
             loop {
                 match timeout_at(turn_ends, &mut told).await {
                     Ok(Ok(())) => break,
                     Ok(Err(Gone)) => return Ok(Replayed::ClientGone),
-                    Err(_) if api.replays.available_permits() > 0 => {
+                    Err(_) if api.replays.available_permits() > 0 && turn_ends < stalled_at => {
                         turn_ends = Instant::now() + TURN
                     }
                     Err(_) => {

@@ -177,6 +177,12 @@ async fn a_change_is_shown_to_its_watches_and_the_others_do_not_go_back_to_it() 
 /// Each such watch kept megabytes, and only its stream had a limit on them.
 #[tokio::test]
 async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing() {
+    for free_places in [1, 2] {
+        stall_a_replay(free_places).await;
+    }
+}
+
+async fn stall_a_replay(free_places: u32) {
     let (_directory, api) = api().await;
     for key in ["a", "b", "c", "d"] {
         // Too long to share an answer.
@@ -184,14 +190,17 @@ async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing
         let put = PutRequest { key, value, ..PutRequest::default() };
         api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
     }
-    let _others = api.replays.acquire_many(REPLAYS_MAX as u32 - 1).await.unwrap();
+    let _others = api.replays.acquire_many(REPLAYS_MAX as u32 - free_places).await.unwrap();
     let (out, mut answers) = mpsc::channel(1);
     let out = Out::new(out);
     let read = async {
         let mut next =
             async || revision_of(&answers.recv().await.unwrap().unwrap().decoded().events[0]);
-        assert_eq!((next().await, api.replays.available_permits()), (2, 0));
+        assert_eq!((next().await, api.replays.available_permits()), (2, free_places as usize - 1));
         tokio::time::pause();
+        while api.replays.available_permits() < free_places as usize && free_places > 1 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
         drop(api.replays.acquire().await);
         tokio::time::resume();
         assert_eq!([next().await, next().await, next().await], [3, 4, 5]);

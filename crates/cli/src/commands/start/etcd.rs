@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd::{Member, Waiters};
+use etcd::{Connections, Member, Waiters};
 use futures_util::future::{BoxFuture, join};
 use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
@@ -35,6 +35,9 @@ const RELAYED_TIME: Duration = Duration::from_secs(1);
 
 /// The same for calls that have to leave the queues of locks.
 const LEAVING_TIME: Duration = Duration::from_secs(3);
+
+/// The same for closing the connections, which waits for no client.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
 
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
@@ -72,16 +75,18 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
     runtime.thread_name("holm-etcd-calls");
     own::start(("etcd", "holm-etcd-calls"), calls, runtime, move |runtime, calls| {
         runtime.block_on(async {
+            let connections = Connections::default();
             tokio::select! {
-                () = serve_on(&port, &config, listen, &calls, &waiters) => {}
+                () = serve_on(&port, &config, listen, &calls, (&waiters, &connections)) => {}
                 () = stopped() => {}
             }
             // Clients of relayed requests would get errors, although their own servers go on.
             let relayed = tokio::time::timeout(RELAYED_TIME, calls.take_relayed(None));
             _ = join(relayed, tokio::time::timeout(LEAVING_TIME, waiters.end())).await;
+            // Clients go to another server at once, and this one need not wait for them.
+            drop(port);
+            _ = tokio::time::timeout(CLOSING_TIME, connections.close()).await;
         });
-        // Clients go to another server at once, and this one need not wait for them.
-        drop(port);
         runtime.shutdown_background();
     });
 }
@@ -92,12 +97,12 @@ async fn serve_on(
     config: &Config,
     listen: SocketAddr,
     calls: &LocalCalls,
-    waiters: &Waiters,
+    clients: (&Waiters, &Connections),
 ) {
     let failing = own::Failing::new(calls.clone(), "etcd");
     loop {
         let served = match port.try_clone() {
-            Ok(port) => attempt(port, config, listen, calls, waiters, &failing).await,
+            Ok(port) => attempt(port, config, listen, calls, clients, &failing).await,
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = served {
@@ -121,7 +126,7 @@ async fn attempt(
     config: &Config,
     listen: SocketAddr,
     calls: &LocalCalls,
-    waiters: &Waiters,
+    (waiters, connections): (&Waiters, &Connections),
     failing: &own::Failing,
 ) -> std::result::Result<(), String> {
     let address = port.local_addr().map_err(|error| error.to_string())?;
@@ -167,6 +172,7 @@ async fn attempt(
         recovery: Arc::new(move || recovered.last_recovery()),
         admin: admin.clone(),
         waiters: waiters.clone(),
+        connections: connections.clone(),
         node: Arc::new(move || own.node()),
         member: Arc::new(member_now),
         term: Arc::new(move || elected.term()),
