@@ -9,6 +9,10 @@
 //!
 //! Commits that arrive during a step or a write of the log are sent and written together
 //! afterwards: one message to each node, one write.
+//!
+//! The threads that bring messages and ends of writes could step the replicas themselves, and save
+//! the hand-off. On two cores that gave a lone client 10 to 14 % more puts in one shard, and 64
+//! clients none. With 100 shards, 8 clients lost a quarter.
 
 mod complaints;
 mod disk_pace;

@@ -10,6 +10,7 @@
 //!   children:    c0   |   c1   |   c2   |   c3          c1 has the keys with s1 <= key < s2
 //! ```
 
+use std::array::from_fn;
 use std::cmp::Ordering as Compare;
 
 use base::order::compare;
@@ -20,19 +21,24 @@ use super::leaf::{Leaf, common_prefix, head_of, partition};
 /// Children of an inner node.
 pub(super) const FANOUT: usize = if cfg!(any(test, shuttle)) { 4 } else { 64 };
 
+#[repr(C)]
 pub(in crate::memtable) struct Inner {
-    prefix: Box<[u8]>,
-    heads: [u64; FANOUT],
+    /// Number of children.
+    len: usize,
+    /// Length of the prefix that all separators have.
+    prefix_len: usize,
     /// Separator `i` is `bytes[ends[i]..ends[i + 1]]`.
-    ends: [u32; FANOUT],
     bytes: Box<[u8]>,
+    heads: [u64; FANOUT],
+    ends: [u32; FANOUT],
     pub(super) children: Children,
 }
 
-/// The links to the next lower level.
+/// The links to the next lower level. They lie in the node: each split makes a node and frees one
+/// on another thread, and each allocation has the two wait for the heap's lock.
 pub(super) enum Children {
-    Leaves(Vec<Link<Leaf>>),
-    Inners(Vec<Link<Inner>>),
+    Leaves([Link<Leaf>; FANOUT]),
+    Inners([Link<Inner>; FANOUT]),
 }
 
 /// A child, on either level.
@@ -96,12 +102,12 @@ impl Inner {
             [only] => (*only, *only),
             [] => (&[][..], &[][..]),
         };
-        let prefix: Box<[u8]> = first[..common_prefix(first, last)].into();
+        let prefix_len = common_prefix(first, last);
         let mut heads = [0; FANOUT];
         let mut ends = [0; FANOUT];
         let mut bytes = Vec::with_capacity(separators.iter().map(|s| s.len()).sum());
         for (at, separator) in separators.iter().enumerate() {
-            heads[at] = head_of(separator, prefix.len());
+            heads[at] = head_of(separator, prefix_len);
             bytes.extend_from_slice(separator);
             ends[at + 1] = bytes.len() as u32;
         }
@@ -110,15 +116,19 @@ impl Inner {
                 Child::Leaf(leaf) => Link::to(*leaf),
                 Child::Inner(_) => unreachable!("the children of a node are on one level"),
             };
-            Children::Leaves(parts.children.iter().map(leaf).collect())
+            Children::Leaves(from_fn(|at| parts.children.get(at).map_or_else(Link::none, leaf)))
         } else {
             let inner = |child: &Child<'_>| match child {
                 Child::Inner(inner) => Link::to(*inner),
                 Child::Leaf(_) => unreachable!("the children of a node are on one level"),
             };
-            Children::Inners(parts.children.iter().map(inner).collect())
+            Children::Inners(from_fn(|at| parts.children.get(at).map_or_else(Link::none, inner)))
         };
-        Inner { prefix, heads, ends, bytes: bytes.into(), children }
+        Inner { len: parts.len(), prefix_len, heads, ends, bytes: bytes.into(), children }
+    }
+
+    fn prefix(&self) -> &[u8] {
+        &self.bytes[..self.prefix_len]
     }
 
     /// Returns a copy with one more leaf, which is not the first, without looking at the other
@@ -131,29 +141,26 @@ impl Inner {
         guard: &Guard,
     ) -> Option<Inner> {
         let Children::Leaves(old) = &self.children else { return None };
-        let len = old.len();
-        if !(2..FANOUT).contains(&len) || !separator.starts_with(&self.prefix) {
+        let Inner { len, prefix_len, .. } = *self;
+        if !(2..FANOUT).contains(&len) || !separator.starts_with(self.prefix()) {
             return None;
         }
         let (mut heads, mut ends) = (self.heads, self.ends);
         heads.copy_within(child - 1..len - 1, child);
-        heads[child - 1] = head_of(separator, self.prefix.len());
+        heads[child - 1] = head_of(separator, prefix_len);
         ends.copy_within(child - 1..len, child);
         ends[child..=len].iter_mut().for_each(|end| *end += separator.len() as u32);
         let (before, after) = self.bytes.split_at(self.ends[child - 1] as usize);
         let bytes = [before, separator, after].concat().into();
-        let mut leaves = Vec::with_capacity(len + 1);
-        leaves.extend(old.iter().map(|link| Link::new(link.load(guard))));
-        leaves.insert(child, Link::to(leaf));
-        let (prefix, children) = (self.prefix.clone(), Children::Leaves(leaves));
-        Some(Inner { prefix, heads, ends, bytes, children })
+        let children = Children::Leaves(from_fn(|at| match at == child {
+            true => Link::to(leaf),
+            false => Link::new(old[at - usize::from(at > child)].load(guard)),
+        }));
+        Some(Inner { len: len + 1, prefix_len, heads, ends, bytes, children })
     }
 
     pub(super) fn len(&self) -> usize {
-        match &self.children {
-            Children::Leaves(leaves) => leaves.len(),
-            Children::Inners(inners) => inners.len(),
-        }
+        self.len
     }
 
     pub(super) fn child<'g>(&self, at: usize, guard: &'g Guard) -> Child<'g> {
@@ -172,7 +179,7 @@ impl Inner {
     /// Returns the child that a search for a key descends to.
     pub(super) fn route(&self, key: &[u8], side: Side) -> usize {
         let count = self.len() - 1;
-        let prefix = &self.prefix[..];
+        let prefix = self.prefix();
         match compare(&key[..prefix.len().min(key.len())], prefix) {
             Compare::Less => return 0,
             Compare::Greater => return count,
