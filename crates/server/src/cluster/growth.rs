@@ -34,6 +34,9 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
 
+/// Time between two warnings of the same shard: one with a single large key stays so for long.
+const WARN_EVERY: Duration = Duration::from_secs(60 * 60);
+
 /// How long the replacement of a machine may take. The cluster has one extra node meanwhile.
 const REPLACED_WITHIN: Duration = Duration::from_secs(30 * 60);
 
@@ -80,6 +83,29 @@ impl OneMore {
     }
 }
 
+/// The large shards that could not be split, by their first keys: when that was, and when it was
+/// logged.
+#[derive(Default)]
+struct Refused(BTreeMap<Bytes, (Instant, Instant)>);
+
+impl Refused {
+    /// Returns true if a shard is not to be tried again yet.
+    fn pauses(&self, start: &Bytes, now: Instant) -> bool {
+        self.0.get(start).is_some_and(|(refused_at, _)| now - *refused_at < AGAIN)
+    }
+
+    /// Records a refusal. Returns true if it is to be logged.
+    fn add(&mut self, start: Bytes, now: Instant) -> bool {
+        let counts = |(refused_at, logged_at): &(Instant, Instant)| {
+            now - *logged_at < WARN_EVERY || now - *refused_at < AGAIN
+        };
+        self.0.retain(|_, times| counts(times));
+        let (refused_at, logged_at) = self.0.entry(start).or_insert((now, now));
+        *refused_at = now;
+        *logged_at == now
+    }
+}
+
 /// Measures the shards that this node leads and splits those that are beyond the limits, as long as
 /// the node is there. Its data is in `directory`.
 pub(crate) async fn split_the_large(
@@ -90,11 +116,9 @@ pub(crate) async fn split_the_large(
 ) {
     let (mut meter, mut busy) = (Meter::new(directory), Busy::default());
     let (mut looked_at, mut one_more) = (Instant::now(), OneMore::default());
-    // The first keys of shards that could not be split, and when that was.
-    let mut refused = BTreeMap::<Bytes, Instant>::new();
+    let mut refused = Refused::default();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        refused.retain(|_, at| at.elapsed() < AGAIN);
         let (Some(route), Some(node)) = (route.upgrade(), node.upgrade()) else { return };
         let passed = std::mem::replace(&mut looked_at, Instant::now()).elapsed();
         let led = meter.measure(&route, &node, passed).await;
@@ -109,7 +133,7 @@ pub(crate) async fn split_the_large(
             Served::Here(_) => lasting,
             _ => nodes,
         });
-        let large = largest(&led, &refused).filter(|(.., bytes)| *bytes > most);
+        let large = largest(&led, &refused, looked_at).filter(|(.., bytes)| *bytes > most);
         let done = led.into_iter().map(|shard| shard.done).collect();
         if let Some((done, at)) = busy.look(done, limits.calls_per_s.unwrap_or(u64::MAX)) {
             let Done { shard, calls_per_s, .. } = done;
@@ -133,10 +157,10 @@ pub(crate) async fn split_the_large(
                 tracing::info!(event = "split", shard, bytes, "a shard has grown and was split")
             }
             Err(status) => {
-                let why = status.message();
-                let what = "a large shard stays as it is";
-                tracing::warn!(event = "not_split", shard, bytes, why, "{what}");
-                refused.insert(start, Instant::now());
+                if refused.add(start, Instant::now()) {
+                    let (why, what) = (status.message(), "a large shard stays as it is");
+                    tracing::warn!(event = "not_split", shard, bytes, why, "{what}");
+                }
             }
         }
     }
@@ -164,8 +188,8 @@ async fn give_away(route: &Route, node: &Node, at: &Bytes) {
 }
 
 /// Returns the number, keys and size of the largest shard that was not refused a split of late.
-fn largest(led: &[Led], refused: &BTreeMap<Bytes, Instant>) -> Option<(u64, KeyRange, u64)> {
-    let led = led.iter().filter(|shard| !refused.contains_key(&shard.keys.start));
+fn largest(led: &[Led], refused: &Refused, now: Instant) -> Option<(u64, KeyRange, u64)> {
+    let led = led.iter().filter(|shard| !refused.pauses(&shard.keys.start, now));
     let largest = led.max_by_key(|shard| shard.bytes)?;
     Some((largest.done.shard, largest.keys.clone(), largest.bytes?))
 }
@@ -231,6 +255,19 @@ mod tests {
         assert_eq!([3, 4].map(|nodes| limits.bytes(nodes)), [4 << 30, 256 << 20]);
         limits.size = ShardSize::Above(1 << 30);
         assert_eq!([3, 4].map(|nodes| limits.bytes(nodes)), [1 << 30; 2]);
+    }
+
+    #[test]
+    fn a_shard_that_cannot_be_split_is_tried_each_minute_and_logged_each_hour() {
+        let (mut refused, start, key) = (Refused::default(), Instant::now(), Bytes::new());
+        let (mut tried, mut logged) = (0, 0);
+        for now in (0..1800).map(|look| start + look * LOOK_EVERY) {
+            if !refused.pauses(&key, now) {
+                tried += 1;
+                logged += u32::from(refused.add(key.clone(), now));
+            }
+        }
+        assert_eq!((tried, logged), (150, 3));
     }
 
     /// The replacement of a machine split a database of three nodes for good.
