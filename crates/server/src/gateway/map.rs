@@ -105,6 +105,8 @@ impl Map {
         let better = self.first()?.way().and_then(|first| {
             std::iter::once(first).chain(self.other_leaders()).find(|it| !it.is_lost())
         });
+        // It may be gone, too, and no call would find that out.
+        better.into_iter().for_each(Leader::doubt);
         let why = lost.refusal(better.map(Arc::as_ref));
         Err(no_leader(format!("shard {}: {why}", shard.place.shard)))
     }
@@ -309,13 +311,11 @@ mod tests {
         assert!(map.check_way(second).unwrap_err().message().starts_with("shard 3: "));
         assert_eq!(better(map.check_ways(&[first, third])), None);
         assert_eq!(better(map.check_ways(&[third, second])).unwrap(), leaders[0].address());
-        map.doubt_ways(&[]);
         wait().await;
         assert_eq!(better(map.check_way(third)), None);
         assert_eq!(better(map.check_ways(&[third])).unwrap(), leaders[2].address());
-        map.doubt_ways(&[third]);
         wait().await;
-        assert_eq!(better(map.check_way(third)).unwrap(), "");
+        assert_eq!(better(map.check_way(third)).unwrap(), "", "the one that was named is lost");
     }
 
     #[test]
