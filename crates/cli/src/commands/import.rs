@@ -371,7 +371,8 @@ impl Import<'_> {
                 "has no key or repeats the header, and was stored",
                 "have no key or repeat the header, and were stored",
             );
-            self.remark(rows.doubtful.told("line", one, many));
+            let advice = "unless that is data, delete the empty key or the key `key`";
+            self.remark(rows.doubtful.told("line", one, many).map(|it| format!("{it}: {advice}")));
         }
         let (one, many) = ("begins or ends with a space", "begin or end with a space");
         self.remark(self.spaced.told("key", one, many));

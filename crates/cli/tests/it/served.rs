@@ -348,6 +348,22 @@ fn what_was_acknowledged_under_load_is_there_after_sigterm() {
 
 /// Each further line would wait for the server in vain.
 #[test]
+fn commands_that_write_survive_a_kill_of_a_server_that_does_not_sync() {
+    let bed = Bed::new();
+    for (command, input, rows) in [
+        (&["put", "a", "1"][..], "", "a\t1\n"),
+        (&["shell"], "put b 2\n", "a\t1\nb\t2\n"),
+        (&["delete", "a"], "", "b\t2\n"),
+    ] {
+        let served = Served::start(&bed, &["--durability", "none"]);
+        let said = bed.holm(&[&["--db", &served.url()], command].concat(), input.as_bytes());
+        assert_eq!(said.code, 0, "{said:?}");
+        drop(served);
+        assert_eq!(bed.ok(&["scan"]), rows);
+    }
+}
+
+#[test]
 fn a_script_ends_when_its_server_has_gone() {
     let bed = Bed::new();
     let served = Served::start(&bed, &[]);
