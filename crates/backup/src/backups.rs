@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use base::Timestamp;
+use base::{Timestamp, text};
 use bytes::Bytes;
 use chrono::Utc;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -34,6 +34,9 @@ const ABOUT: &str = "holm-backups.json";
 pub(crate) const SETS: &str = "sets";
 pub(crate) const PARTS: &str = "parts";
 pub(crate) const UNFINISHED: &str = "unfinished";
+
+/// What to do about a description that cannot be read.
+const ASIDE: &str = "to use the other backups, move it and its files in parts/ elsewhere";
 
 /// Files that are read at once.
 const AT_ONCE: usize = 8;
@@ -175,7 +178,8 @@ impl Backups {
     ) -> Result<std::result::Result<Backups, Option<Key>>> {
         let Some(about) = place.get(ABOUT).await? else { return Ok(Err(key)) };
         let about: About = decode(&place.full(ABOUT), &about).map_err(|error| {
-            error.advising("move it elsewhere, and the next command says what to write there")
+            error
+                .advising("move it elsewhere, and the next command says what to write in its place")
         })?;
         check_format(&place.full(ABOUT), about.format)?;
         let name = place.name();
@@ -259,13 +263,14 @@ impl Backups {
         let read = match self.key.as_ref().map(|key| key.open(name, &contents)) {
             Some(Some(opened)) => decode(&place, &opened),
             Some(None) => {
-                let what = "it was changed or renamed, or its key is another one".to_string();
-                Err(Error::Damaged { place, what })
+                let what = "its key is another one, or it was renamed or changed";
+                let advice =
+                    format!("check the key and the name first. If those are right: {ASIDE}");
+                return Err(Error::Damaged { place, what: what.into() }.advising(&advice));
             }
             None => decode(&place, &contents),
         };
-        let advice = "to use the other backups, move it and its files in parts/ elsewhere";
-        read.map(Some).map_err(|error| error.advising(advice))
+        read.map(Some).map_err(|error| error.advising(ASIDE))
     }
 
     /// Returns all sets, the oldest first.
@@ -380,21 +385,34 @@ impl Backups {
         crate::set::gap(sets).map_or(Ok(()), damaged)
     }
 
-    /// Checks that a full backup leads to each of these sets, the oldest first. Reads no file.
+    /// Checks that a full backup leads to each of these sets, which are sorted by their ends.
     ///
     /// # Errors
-    /// `Damaged` if a set between them is missing.
-    pub fn check_chains(&self, sets: &[Set]) -> Result<()> {
+    /// `Damaged` if a set is missing on which another one builds; errors of the place.
+    pub async fn check_chains(&self, sets: &[Set]) -> Result<()> {
         self.check_chain(sets)?;
-        let damaged = |what| Err(Error::Damaged { place: self.place.full(SETS), what });
-        stranded(sets).map_or(Ok(()), damaged)
+        let mut stranded = stranded(sets);
+        if !stranded.is_empty() {
+            // A listing beside a pruning may have a set that was deleted, and lack the one before.
+            let names = self.place.description_names(SETS).await?;
+            stranded.retain(|set| names.contains(&format!("{}.json", set.id)));
+        }
+        let Some(first) = stranded.first() else { return Ok(()) };
+        let what = format!(
+            "the backup up to {} is missing, so {} after it cannot be restored: bring its files \
+             back, or wait until `holm backup prune` deletes the rest. The newest moment can be \
+             restored",
+            time::show(first.from),
+            text::count(stranded.len() as u64, "backup")
+        );
+        Err(Error::Damaged { place: self.place.full(SETS), what })
     }
 
     /// Reads everything back and compares it with what was noted when it was written.
     ///
     /// # Errors
-    /// `Damaged` for the first file that is not as it was, or a set that is missing; `Invalid` if
-    /// there is no backup; errors of the place.
+    /// `Damaged` for the first file that is not as it was, or as [`Backups::check_chains`];
+    /// `Invalid` if there is no backup; errors of the place.
     pub async fn verify(&self, mut progress: impl FnMut(&Checked)) -> Result<Checked> {
         let (mut checked, mut read) = (Checked::default(), BTreeSet::new());
         'listing: for _ in 0..ATTEMPTS {
@@ -412,7 +430,7 @@ impl Backups {
                 }
                 read.insert(set.id.clone());
             }
-            return self.check_chains(&sets).map(|()| checked);
+            return self.check_chains(&sets).await.map(|()| checked);
         }
         Err(self.changes_too_fast())
     }

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use base::{Timestamp, text};
+use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, invalid};
@@ -172,11 +172,13 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
                     told(at),
                     told(later)
                 ),
-                None => format!(
-                    "the newest moment that can be restored is {}: leave out --to for it; a backup \
-                     that follows the database has later ones within a minute",
-                    told(at)
-                ),
+                None => gap(sets).unwrap_or_else(|| {
+                    format!(
+                        "the newest moment that can be restored is {}: leave out --to for it; a \
+                         backup that follows the database has later ones within a minute",
+                        told(at)
+                    )
+                }),
             }))
         }
         _ => Ok(way),
@@ -224,32 +226,28 @@ pub(crate) fn gap(sets: &[Set]) -> Option<String> {
     ))
 }
 
-/// Says which sets no full backup leads to, if there are any. They are sorted by their ends.
-pub(crate) fn stranded(sets: &[Set]) -> Option<String> {
+/// Takes sets that are sorted by their ends, and returns those to which no full backup leads.
+pub(crate) fn stranded(sets: &[Set]) -> Vec<&Set> {
     let moments = moments(sets);
-    let is_stranded = |ts: &Timestamp| {
-        let around = moments.get(moments.partition_point(|(_, end)| end < ts));
-        around.is_none_or(|(begin, _)| begin > ts)
+    let is_stranded = |set: &&Set| {
+        let around = moments.get(moments.partition_point(|(_, end)| *end < set.through));
+        around.is_none_or(|(begin, _)| *begin > set.through)
     };
-    let ends = Vec::from_iter(sets.iter().map(|set| set.through).filter(is_stranded));
-    Some(format!(
-        "{} up to {} cannot be restored, because one before {} is missing: bring its files back, \
-         or wait until `holm backup prune` deletes them. The newest moment can be restored",
-        text::count(ends.len() as u64, "backup"),
-        time::show(*ends.last()?),
-        time::show(*ends.first()?)
-    ))
+    sets.iter().filter(is_stranded).collect()
 }
 
 /// Says what can be restored in place of a moment whose way has a damaged set.
 pub(crate) fn way_around(sets: &[Set], damaged: &Set, to: Timestamp) -> Option<String> {
     let others = Vec::from_iter(sets.iter().filter(|set| set.id != damaged.id).cloned());
     let (_, end) = moments(&others).into_iter().rfind(|(begin, _)| *begin <= to)?;
-    let aside = format!("move sets/{}.json elsewhere, and restore again", damaged.id);
-    Some(match end >= to {
-        true => format!("other backups lead to the same moment: {aside}"),
-        false => format!("other backups lead to {}: {aside} with --to @{end}", time::show(end)),
-    })
+    let end = end.min(to);
+    let moment = if end == to { "the same moment".into() } else { time::show(end) };
+    let first = match lead(sets, Some(end)).ok()?.contains(&damaged) {
+        // Pruning would delete the files of a set without a description.
+        true => format!("move sets/{}.json and its files in parts/ elsewhere, and ", damaged.id),
+        false => String::new(),
+    };
+    Some(format!("other backups lead to {moment}: {first}restore with --to @{end}"))
 }
 
 fn told(ts: Timestamp) -> String {
@@ -308,11 +306,13 @@ pub(crate) mod tests {
     fn sets_behind_a_missing_one_are_named_and_not_advised() {
         let chain = [(1, 2), (2, 3), (3, 4)].map(|(from, to)| set(Kind::Changes, from, to));
         let mut sets = [&[set(Kind::Full, 0, 1)], &chain[..], &[set(Kind::Full, 0, 9)]].concat();
-        assert_eq!(stranded(&sets), None);
+        assert!(stranded(&sets).is_empty());
         sets.remove(1);
-        assert!(stranded(&sets).unwrap().starts_with("2 backups up to"));
+        assert_eq!(stranded(&sets), [&chain[1], &chain[2]]);
         let said = lead(&sets, Some(Timestamp::from_raw(3))).unwrap_err().to_string();
         assert!(said.contains("(@1) and") && said.contains("(@9) can"), "{said}");
+        let said = lead(&sets[..3], Some(Timestamp::from_raw(3))).unwrap_err().to_string();
+        assert!(said.contains("`holm restore --to @1`"), "{said}");
     }
 
     #[test]
@@ -322,7 +322,7 @@ pub(crate) mod tests {
         let around =
             |damaged: usize, to| way_around(&sets, &sets[damaged], Timestamp::from_raw(to));
         assert!(around(2, 9).unwrap().contains("the same moment: move sets/0-5.json"));
-        assert!(around(3, 9).unwrap().ends_with("--to @5"));
+        assert!(around(3, 9).unwrap().ends_with(": restore with --to @5"));
         assert_eq!(around(0, 3), None);
     }
 

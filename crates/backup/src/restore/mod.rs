@@ -161,8 +161,11 @@ impl Backups {
                     return Ok(false);
                 }
                 Err(error) => {
-                    let around = way_around(&sets, set, to);
-                    return Err(around.iter().fold(error, |error, it| error.advising(it)));
+                    let Some(mut around) = way_around(&sets, set, to) else { return Err(error) };
+                    if targets.values().any(|target| target.claim.is_some()) {
+                        around += ", after deleting the rows that this restore has left";
+                    }
+                    return Err(error.advising(&around));
                 }
             }
         }

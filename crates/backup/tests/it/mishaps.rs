@@ -339,8 +339,10 @@ async fn a_check_notices_a_missing_backup_before_the_last_full_one() {
     backups.verify(|_| {}).await.unwrap();
     std::fs::remove_file(world.target(&format!("b/sets/{}.json", first.id))).unwrap();
     let said = backups.verify(|_| {}).await.unwrap_err().to_string();
-    assert!(said.contains("1 backup up to"), "{said}");
+    assert!(said.contains("so 1 backup after it"), "{said}");
+    let listed = backups.sets().await.unwrap();
     backups.prune(Duration::ZERO).await.unwrap();
+    backups.check_chains(&listed).await.expect("it was listed beside the pruning");
     backups.verify(|_| {}).await.unwrap();
 }
 
@@ -362,12 +364,12 @@ async fn a_renamed_description_counts_like_any_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_damaged_file_that_stops_a_restore_comes_with_advice() {
-    let world = World::new(16).await;
+    let mut world = World::new(16).await;
     let (target, file) = (world.target("b"), world.target("key"));
     std::fs::write(&file, "07".repeat(32)).unwrap();
     let key = || Some(holm_backup::Key::read(file.as_ref()).unwrap());
     let backups = Backups::open_or_create(&target, key()).await.unwrap();
-    let (mut world, mut sets) = (world, Vec::new());
+    let mut sets = Vec::new();
     for _ in 0..2 {
         world.work(5).await;
         let full = SaveOptions { is_full: true, ..SaveOptions::default() };

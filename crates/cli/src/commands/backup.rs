@@ -285,7 +285,7 @@ fn list(context: &mut Context, place: &Place) -> Result {
             count(incomplete as u64, "backup")
         ));
     }
-    if let Err(broken) = backups.check_chains(&sets) {
+    if let Err(broken) = runtime.block_on(backups.check_chains(&sets)) {
         say(&broken.to_string());
     }
     if context.output.is_json() {

@@ -34,8 +34,8 @@ pub(in crate::memtable) struct Inner {
     pub(super) children: Children,
 }
 
-/// The links to the next lower level. They lie in the node: each split makes a node and frees one
-/// on another thread, and each allocation has the two wait for the heap's lock.
+/// The links to the next lower level. They lie in the node to save an allocation: each split makes
+/// a node, and contends for the heap's lock with the thread that frees the old ones.
 pub(super) enum Children {
     Leaves([Link<Leaf>; FANOUT]),
     Inners([Link<Inner>; FANOUT]),
