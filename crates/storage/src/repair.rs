@@ -338,8 +338,7 @@ impl Salvage {
                 }
                 edit.gc_watermark = self.loses_past.then_some(last_ts.max(state.gc_watermark));
                 let shape = tables::shape_of(state);
-                let watermark = state.gc_watermark;
-                let of_log = self.log.write(&mut new, &shape, watermark, limits)?;
+                let of_log = self.log.write(&mut new, &shape, limits)?;
                 edit.added.extend(of_log.added);
                 edit.added_values.extend(of_log.added_values);
                 (state.clone(), edit)
@@ -348,7 +347,7 @@ impl Salvage {
                 // No single level would be right for the log: a commit may be both in the log and
                 // in a table, and a newer version of its key only in a table.
                 let none = tables::shape_of(&ManifestState::default());
-                let of_log = self.log.write(&mut new, &none, Timestamp::ZERO, limits)?;
+                let of_log = self.log.write(&mut new, &none, limits)?;
                 let all: Vec<_> = tables.iter().chain(&of_log.added).cloned().collect();
                 let folder = path.join(TABLES_FOLDER);
                 let new_values = of_log.added_values.iter().map(|meta| (meta.number, Some(*meta)));

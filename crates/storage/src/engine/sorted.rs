@@ -19,6 +19,8 @@ pub(super) struct SortedWriter {
     engine: Arc<Engine>,
     /// The run of the tables; without one, each is a run.
     run: Option<u64>,
+    /// For the properties of the tables of a bulk load.
+    pub(super) loaded_after: Timestamp,
     /// The length of the next table, and that of all before it.
     table_bytes: u64,
     written_bytes: u64,
@@ -33,6 +35,7 @@ impl SortedWriter {
         SortedWriter {
             engine: engine.clone(),
             run,
+            loaded_after: Timestamp::ZERO,
             table_bytes: engine.tables.grown(&engine.compaction).table_bytes,
             written_bytes: 0,
             builder: None,
@@ -59,7 +62,7 @@ impl SortedWriter {
         ts: Timestamp,
         value: Value<'_>,
     ) -> Result<()> {
-        let SortedWriter { engine, builder, apart, created, table_bytes, .. } = self;
+        let SortedWriter { engine, builder, apart, created, table_bytes, loaded_after, .. } = self;
         let ends_here = |(_, of, builder): &(u64, TreeId, TableBuilder)| {
             let is_full = *of != tree || builder.bytes() >= *table_bytes;
             is_full && builder.last_key() != Some(key)
@@ -81,7 +84,8 @@ impl SortedWriter {
             None => {
                 let NewFile { number, file, path } = create(FileKind::Table)?;
                 let options = engine.tables.run_options(Timestamp::ZERO).table;
-                builder.insert((number, tree, TableBuilder::new(file, &path, options)))
+                let new = TableBuilder::new(file, &path, options).loaded_after(*loaded_after);
+                builder.insert((number, tree, new))
             }
         };
         let value = match value {

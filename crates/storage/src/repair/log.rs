@@ -84,17 +84,10 @@ impl Log {
         &self,
         new: &mut NewTables<'_>,
         shape: &Shape,
-        watermark: Timestamp,
         limits: Limits,
     ) -> Result<Edit> {
-        let mut writer = LogWriter {
-            shape,
-            watermark,
-            limits,
-            replay: None,
-            unlooked_bytes: 0,
-            edit: Edit::default(),
-        };
+        let mut writer =
+            LogWriter { shape, limits, replay: None, unlooked_bytes: 0, edit: Edit::default() };
         let disk = new.disk;
         wal::read_part(disk, &self.folder, self.id.0, self.part, |record| {
             writer.make_room(new, record.payload.len())?;
@@ -138,7 +131,6 @@ fn new_replay() -> Replay {
 /// Writes records of the log to tables.
 struct LogWriter<'a> {
     shape: &'a Shape,
-    watermark: Timestamp,
     limits: Limits,
     replay: Option<Replay>,
     /// Bytes of records since the size of the memtable was last computed, which costs a little.
@@ -162,10 +154,11 @@ impl LogWriter<'_> {
     fn flush(&mut self, new: &mut NewTables<'_>) -> Result<()> {
         let Some(replay) = self.replay.take() else { return Ok(()) };
         let memtable = replay.finish();
-        memtable.raise_floor(self.watermark);
-        let pin = memtable.pin_reader(self.watermark);
+        // Nothing counts as garbage: the shape lacks the tables of earlier records, whose rows a
+        // tombstone may hide.
+        let pin = memtable.pin_reader(Timestamp::ZERO);
         let options = RunOptions {
-            watermark: self.watermark,
+            watermark: Timestamp::ZERO,
             table: TableOptions::default(),
             coldest_table: None,
             expires_records: false,

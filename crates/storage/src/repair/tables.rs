@@ -93,7 +93,8 @@ impl Tables {
             values.are_missed(&table, &meta, plan)?;
             if meta.bounds.is_some() && meta.ts_max() == Timestamp::ZERO {
                 is_bulk = true;
-                meta = meta.committed_at(newest.next());
+                // A compaction may have given older rows a higher number since.
+                meta = meta.committed_at(newest.max(summary.properties.loaded_after).next());
             } else {
                 newest = newest.max(meta.ts_max());
             }
@@ -102,7 +103,8 @@ impl Tables {
         }
         plan.doubts.push(
             "which of the tables belonged to the database: one that was about to be removed may \
-             bring back old values, and keys that had been deleted"
+             bring back old values, and keys that had been deleted; the rows of one that is \
+             missing are lost without notice"
                 .to_string(),
         );
         if is_bulk {
@@ -206,15 +208,12 @@ pub(super) fn rewrite(
                 Some(begun) => begun,
                 None => begun.insert(new.begin_table()?),
             };
-            builder.add(entry.key, entry.ts, value)?;
+            // Without a manifest, the high number of this table would make a bulk load too new.
+            builder.add(entry.key, meta.ts_override.unwrap_or(entry.ts), value)?;
         }
         let Some((number, builder)) = begun else { continue };
         let table = TableMeta::new(number, meta.level, &builder.finish()?);
-        let table = table.placed(meta.tree, meta.run);
-        edit.added.push(match meta.ts_override {
-            Some(ts) => table.committed_at(ts),
-            None => table,
-        });
+        edit.added.push(table.placed(meta.tree, meta.run));
     }
     edit.added_values = saver.finish()?;
     Ok(edit)

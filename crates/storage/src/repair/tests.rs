@@ -13,6 +13,7 @@ use base::{Timestamp, checksum};
 use env::{CrashMode, Disk, SimDisk};
 
 mod lost_log;
+mod order;
 
 use super::*;
 use crate::batch::encode_batch;
@@ -518,7 +519,7 @@ fn whatever_block_is_damaged_only_its_keys_are_touched() {
             let after = damaged.state();
             for new in after.tables.values().filter(|new| new.number >= state.next_file_number) {
                 let is_log = new.level == 0 && new.run >= state.next_file_number;
-                let same = (new.tree, new.level, new.run, new.ts_override);
+                let same = (new.tree, new.level, new.run, meta.ts_override.map(|_| new.ts_max()));
                 let old = (meta.tree, meta.level, meta.run, meta.ts_override);
                 assert!(is_log || same == old, "{place}: {new}");
             }

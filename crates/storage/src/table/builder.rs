@@ -175,6 +175,13 @@ impl TableBuilder {
         }
     }
 
+    /// Sets [`TableProperties::loaded_after`].
+    #[must_use]
+    pub(crate) fn loaded_after(mut self, ts: Timestamp) -> TableBuilder {
+        self.properties.loaded_after = ts;
+        self
+    }
+
     /// Appends an entry, which must come after the last one: a larger key, or the same key at an
     /// older timestamp.
     ///

@@ -22,6 +22,8 @@
 //!  tag 16 values in value files: the number of files, and for each of them its number, how
 //!         many values, and the bytes of their records, as varints; only if there are any,
 //!         since format 3
+//!
+//!  tag 17 of a bulk load: a timestamp before its commit, as a varint; only if one is known
 //! ```
 //!
 //! A reader skips tags that it does not know: properties can be added without a new format.
@@ -66,6 +68,8 @@ pub struct TableProperties {
     pub superseded_bytes: u64,
     /// The table's values in value files, in the order of the files' numbers.
     pub values: Vec<ValueUse>,
+    /// For a bulk load, whose entries have no timestamp: one before its commit. Otherwise zero.
+    pub loaded_after: Timestamp,
     /// The range of keys and timestamps; `None` if there are no entries.
     pub bounds: Option<TableBounds>,
 }
@@ -155,6 +159,9 @@ impl TableProperties {
             ValueUse::encode_all(&self.values, &mut uses);
             put_field(&mut out, 16, &uses);
         }
+        if self.loaded_after > Timestamp::ZERO {
+            put_number(&mut out, 17, self.loaded_after.raw());
+        }
         out
     }
 
@@ -218,6 +225,7 @@ impl TableProperties {
             multiple_keys: newer(14)?,
             superseded_bytes: newer(15)?,
             values,
+            loaded_after: Timestamp::from_raw(newer(17)?),
             bounds,
         })
     }

@@ -40,6 +40,7 @@ impl Table {
             verified: Verified { bytes: inner.bytes, blocks: 2, ..Verified::default() },
             found: TableProperties {
                 creator: inner.properties.creator.clone(),
+                loaded_after: inner.properties.loaded_after,
                 ..TableProperties::default()
             },
             end: 0,
