@@ -425,6 +425,19 @@ fn the_next_leader_goes_on_with_the_backups_of_a_cluster() {
     bed.ok(&["backup", "verify", "target"]);
 }
 
+/// It waited for all of `--drain`, and refused other work meanwhile.
+#[test]
+fn a_server_that_stops_does_not_wait_for_its_own_backup() {
+    let bed = Bed::new();
+    fill(&bed, "holm-data", 3000);
+    let settings = ["--backup", "target", "--backup-rate", "1KiB", "--drain", "1d"];
+    let mut served = Served::start(&bed, &settings);
+    let is_reading = || served.page("/metrics").1.contains("holm_transactions_open 1");
+    until_true("the server keeps the snapshot of a backup", is_reading);
+    served.signal("-TERM");
+    until_true("the server has ended", || served.exit_code() == Some(0));
+}
+
 /// It counted as failed, so a server made a new one every ten seconds.
 #[test]
 fn a_backup_is_made_in_a_store_that_deletes_nothing() {

@@ -62,7 +62,7 @@ pub(crate) fn wait_for<T>(mut look: impl FnMut() -> Result<T, Value>) -> T {
     panic!("it has not come to that: {last}");
 }
 
-pub(crate) fn until_true(wanted: &str, is_so: impl Fn() -> bool) {
+pub(crate) fn until_true(wanted: &str, mut is_so: impl FnMut() -> bool) {
     wait_for(|| if is_so() { Ok(()) } else { Err(wanted.into()) });
 }
 

@@ -229,7 +229,8 @@ impl Database for Service {
         &self,
         request: Request<SetHoldRequest>,
     ) -> Result<Response<SetHoldResponse>, Status> {
-        let (request, mut call) = self.enter(Operation::SetHold, Needs::New, request)?;
+        // A backup ends with this call, and a server that stops waits for its snapshot.
+        let (request, mut call) = self.enter(Operation::SetHold, Needs::Old, request)?;
         call.check_route(request.route.as_ref())?;
         let answer = self.write_hold(request, &mut call).await;
         self.end(call, answer).await

@@ -36,7 +36,7 @@ async fn a_transaction_that_runs_may_end_and_a_new_one_is_refused() {
     let mut client = world.client.clone();
     let read_ts = client.begin(BeginRequest::default()).await.unwrap().into_inner().read_ts;
     let commit = CommitRequest { read_ts, has_read: true, ..world.put("a", "1") };
-    let mut health = HealthClient::new(connect(&world.server).await);
+    let (id, mut health) = (world.id(), HealthClient::new(connect(&world.server).await));
     // The empty service name stands for the whole server.
     let all_are = async |health: &mut HealthClient<_>, expected: ServingStatus| {
         for service in ["holm.v1.Database", ""].map(String::from) {
@@ -59,6 +59,9 @@ async fn a_transaction_that_runs_may_end_and_a_new_one_is_refused() {
         |name: &str| OpenKeyspaceRequest { name: name.into(), create: true, ..Default::default() };
     client.open_keyspace(keyspace("k")).await.unwrap();
     assert_matches!(kind(client.open_keyspace(keyspace("new")).await), Kind::NotLeader(_));
+    // A backup ends with a hold.
+    let (name, from_ts) = ("backup".into(), read_ts);
+    client.set_hold(SetHoldRequest { id, name, from_ts, ..Default::default() }).await.unwrap();
     // The client pauses for a while.
     pass(Duration::from_secs(2)).await;
     let commit_ts = client.commit(commit).await.unwrap().into_inner().commit_ts;

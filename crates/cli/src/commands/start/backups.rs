@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join;
 use holm_backup::{Backups, Key, Kind, SaveOptions, Set, time};
 use holm_client::{Admin, ClusterStatus, Database};
 use server::LocalCalls;
@@ -44,16 +45,19 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
     if config.backup.is_empty() {
         return;
     }
-    let config = config.clone();
+    let (config, stopped) = (config.clone(), own::stopped(&calls));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1);
     own::start(("backup", "holm-backups"), calls, runtime, move |runtime, calls| {
         runtime.spawn(watch_key(config.clone(), calls.clone()));
         runtime.block_on(async {
             let failing = Failing::new(calls.clone(), "backup");
+            let open = Cell::new(None);
             let making = async {
                 loop {
-                    match make(&config, &calls, listen, &failing).await {
+                    let made = make(&config, &calls, listen, &failing, &open).await;
+                    close(&open).await;
+                    match made {
                         Ok(()) => failing.works(),
                         Err(error) => {
                             let target = &config.backup;
@@ -64,9 +68,22 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
                     tokio::time::sleep(LOOK_EVERY).await;
                 }
             };
-            tokio::join!(making, pruning::go_on(&config, &calls, listen));
+            // The server would wait for the snapshot of a backup, which goes on after a start.
+            tokio::select! {
+                biased;
+                () = stopped => {}
+                _ = join(making, pruning::go_on(&config, &calls, listen)) => {}
+            }
+            close(&open).await;
         });
     });
+}
+
+/// Has the server release the snapshots that were dropped, before their leases end.
+async fn close(open: &Cell<Option<Database>>) {
+    if let Some(db) = open.take() {
+        _ = db.close().await;
+    }
 }
 
 /// Refuses a target that can never work, so that it is not found out when a backup is needed.
@@ -74,14 +91,16 @@ pub(super) fn check_target(target: &str) -> Result<(), Failure> {
     Backups::check_target(target).map_err(|error| Failure::usage(format!("backup: {error}")))
 }
 
-/// Makes backups as long as this node leads.
+/// Makes backups as long as this node leads. Leaves its database in `open`.
 async fn make(
     config: &Config,
     calls: &LocalCalls,
     listen: SocketAddr,
     failing: &Failing,
+    open: &Cell<Option<Database>>,
 ) -> Result<(), String> {
     let Some((admin, db)) = open_if_leading(config, calls, listen).await? else { return Ok(()) };
+    open.set(Some(db.clone()));
     let key = key(config).map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;

@@ -63,7 +63,7 @@ pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
 /// Serves the API from now on, in threads of its own.
 pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, calls: LocalCalls) {
     let (config, waiters) = (config.clone(), Waiters::default());
-    let ending = waiters.clone();
+    let (ending, stopped) = (waiters.clone(), own::stopped(&calls));
     calls.before_stop(Box::pin(async move {
         if tokio::time::timeout(LEAVING_TIME, ending.end()).await.is_err() {
             let what = "keys of calls that waited for locks may stay until their leases end: if a \
@@ -78,7 +78,7 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
             let connections = Connections::default();
             tokio::select! {
                 () = serve_on(&port, &config, listen, &calls, (&waiters, &connections)) => {}
-                () = stopped() => {}
+                () = stopped => {}
             }
             // Clients of relayed requests would get errors, although their own servers go on.
             let relayed = tokio::time::timeout(RELAYED_TIME, calls.take_relayed(None));
@@ -110,14 +110,6 @@ async fn serve_on(
             failing.failed(format!("the API of etcd is not served: {error}"));
         }
         tokio::time::sleep(AGAIN_AFTER).await;
-    }
-}
-
-/// Waits until the process is told to end.
-async fn stopped() {
-    match server::Signals::new() {
-        Ok(mut signals) => _ = signals.next().await,
-        Err(_) => std::future::pending().await,
     }
 }
 

@@ -103,6 +103,13 @@ pub(super) fn start(
     }
 }
 
+/// Returns what is ready once the process is told to end, from this call on.
+pub(super) fn stopped(calls: &LocalCalls) -> impl Future<Output = ()> + use<> {
+    let (tell, told) = tokio::sync::oneshot::channel();
+    calls.before_stop(Box::pin(async move { _ = tell.send(()) }));
+    async move { _ = told.await }
+}
+
 /// Time before the end of the server's token from which on the status warns.
 const TOKEN_LEFT_MIN: Duration = Duration::from_secs(7 * 86_400);
 
