@@ -1,4 +1,4 @@
-//! The backups in one place: listed, verified and pruned.
+//! The backups in one place: listed, read and pruned.
 //!
 //! ```text
 //!   holm-backups.json        that this is a place for backups, and whether they are sealed
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use base::{Timestamp, text};
+use base::Timestamp;
 use bytes::Bytes;
 use chrono::Utc;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -23,11 +23,11 @@ use crate::error::{Error, Result, invalid};
 use crate::hex::{from_digits, to_digits};
 use crate::key::Key;
 use crate::listing::{Listings, Remembered};
-use crate::part::{Record, Records, unpack};
+use crate::part::{Records, unpack};
 use crate::place::Place;
 use crate::replaced::split_off_replaced;
 use crate::save::new_id;
-use crate::set::{FORMAT, Kind, Part, Set, lead, moments, stranded};
+use crate::set::{FORMAT, Kind, Part, Set, moments};
 use crate::time;
 
 const ABOUT: &str = "holm-backups.json";
@@ -39,10 +39,10 @@ pub(crate) const UNFINISHED: &str = "unfinished";
 const ASIDE: &str = "to use the other backups, move it and its files in parts/ elsewhere";
 
 /// Files that are read at once.
-const AT_ONCE: usize = 8;
+pub(crate) const AT_ONCE: usize = 8;
 
 /// How often sets are listed again that change meanwhile.
-const ATTEMPTS: u32 = 100;
+pub(crate) const ATTEMPTS: u32 = 100;
 
 /// How long files without a set are kept: a backup may be running that will name them.
 const STRAY_AFTER: Duration = Duration::from_secs(86_400);
@@ -74,19 +74,6 @@ pub struct Backups {
     pub(crate) key: Option<Arc<Key>>,
     pub(crate) id: String,
     pub(crate) remembered: Mutex<Remembered>,
-}
-
-/// What [`Backups::verify`] has read.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Checked {
-    /// Number of sets.
-    pub sets: u64,
-    /// Number of files with rows.
-    pub parts: u64,
-    /// Number of rows.
-    pub rows: u64,
-    /// Bytes read.
-    pub bytes: u64,
 }
 
 /// What [`Backups::prune`] has deleted.
@@ -351,7 +338,7 @@ impl Backups {
         Err(self.changes_too_fast())
     }
 
-    fn changes_too_fast(&self) -> Error {
+    pub(crate) fn changes_too_fast(&self) -> Error {
         let what = "files that are listed are gone each time they are read: try again when no \
                     pruning runs, or give the backup that follows a longer --every";
         Error::Place { place: self.place.full(SETS), what: what.into() }
@@ -377,90 +364,6 @@ impl Backups {
             return Err(damaged("its digest is not the one that was noted"));
         }
         Ok(file)
-    }
-
-    /// Fails if the newest set cannot be restored, because an earlier one is missing.
-    pub(crate) fn check_chain(&self, sets: &[Set]) -> Result<()> {
-        let damaged = |what| Err(Error::Damaged { place: self.place.full(SETS), what });
-        crate::set::gap(sets).map_or(Ok(()), damaged)
-    }
-
-    /// Checks that a full backup leads to each of these sets, which are sorted by their ends.
-    ///
-    /// # Errors
-    /// `Damaged` if a set is missing on which another one builds; errors of the place.
-    pub async fn check_chains(&self, sets: &[Set]) -> Result<()> {
-        self.check_chain(sets)?;
-        let mut stranded = stranded(sets);
-        if !stranded.is_empty() {
-            // A listing beside a pruning may have a set that was deleted, and lack the one before.
-            let names = self.place.description_names(SETS).await?;
-            stranded.retain(|set| names.contains(&format!("{}.json", set.id)));
-        }
-        let Some(first) = stranded.first() else { return Ok(()) };
-        let what = format!(
-            "the backup up to {} is missing, so {} after it cannot be restored: bring its files \
-             back, or wait until `holm backup prune` deletes the rest. The newest moment can be \
-             restored",
-            time::show(first.from),
-            text::count(stranded.len() as u64, "backup")
-        );
-        Err(Error::Damaged { place: self.place.full(SETS), what })
-    }
-
-    /// Reads everything back and compares it with what was noted when it was written.
-    ///
-    /// # Errors
-    /// `Damaged` for the first file that is not as it was, or as [`Backups::check_chains`];
-    /// `Invalid` if there is no backup; errors of the place.
-    pub async fn verify(&self, mut progress: impl FnMut(&Checked)) -> Result<Checked> {
-        let (mut checked, mut read) = (Checked::default(), BTreeSet::new());
-        'listing: for _ in 0..ATTEMPTS {
-            let sets = self.sets().await?;
-            self.check_chain(&sets)?;
-            lead(&sets, None)?;
-            for set in &sets {
-                if read.contains(&set.id) {
-                    continue;
-                }
-                match self.verify_set(set, checked.clone(), &mut progress).await {
-                    // The log that has replaced it has its rows.
-                    Err(_) if self.is_gone(&set.id).await? => continue 'listing,
-                    more => checked = more?,
-                }
-                read.insert(set.id.clone());
-            }
-            return self.check_chains(&sets).await.map(|()| checked);
-        }
-        Err(self.changes_too_fast())
-    }
-
-    /// Reads one set back, and adds it to what is checked.
-    async fn verify_set(
-        &self,
-        set: &Set,
-        mut checked: Checked,
-        progress: &mut impl FnMut(&Checked),
-    ) -> Result<Checked> {
-        checked.sets += 1;
-        let mut reads = stream::iter(set.parts.clone())
-            .map(|part| async move { (self.records(&part).await, part) })
-            .buffered(AT_ONCE / 2);
-        while let Some((records, part)) = reads.next().await {
-            let mut rows = 0;
-            for record in records? {
-                rows += u64::from(matches!(record?, Record::Row { .. }));
-            }
-            if rows != part.rows {
-                let what = format!("it has {rows} rows, and {} were noted", part.rows);
-                return Err(Error::Damaged { place: self.place.full(&part.name), what });
-            }
-            checked.parts += 1;
-            checked.rows += rows;
-            checked.bytes += part.bytes;
-            progress(&checked);
-        }
-        Ok(checked)
     }
 
     /// Deletes what is not needed to restore any moment of the last `keep`, as far as it can be

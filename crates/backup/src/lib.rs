@@ -66,8 +66,9 @@ mod seen;
 mod set;
 mod settings;
 pub mod time;
+mod verify;
 
-pub use backups::{Backups, Checked, Pruned};
+pub use backups::{Backups, Pruned};
 pub use chain::{RECOVERED, note_recovery};
 pub use error::{Error, Result};
 pub use key::Key;
@@ -76,3 +77,4 @@ pub use restore::{
 };
 pub use save::{KEPT_FOR, SaveOptions};
 pub use set::{Kind, Set};
+pub use verify::Checked;
