@@ -73,8 +73,8 @@ impl BulkLoad {
         let shard = &self.db.inner().shard;
         let all = || self.keyspace.id.range(&KeyRange::all());
         if self.writer.rows() == 0 && shard.engine().has_in_memory(&all()) {
-            // Without the manifest, a repair only knows that a load is newer than the tables before
-            // it: so the deletions that have made room for these rows come first.
+            // Without the manifest, a repair only knows that a load is newer than the last flush
+            // before it: so the deletions that have made room for these rows come first.
             shard.flush().inspect_err(|error| self.failure = Some(error.to_string()))?;
         }
         self.last.clear();

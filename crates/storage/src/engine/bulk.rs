@@ -9,8 +9,8 @@
 //!
 //! A bulk load needs no log, no memtable, and no compaction if no other tables overlap its keys:
 //! each byte is written once. The commit timestamp is not known while the tables are written, so
-//! the manifest stores it, for all of their entries. The tables have the newest timestamp of those
-//! before them, for a repair without the manifest.
+//! the manifest stores it, for all of their entries. The tables have the timestamp of the last
+//! flush before them, for a repair without the manifest.
 //!
 //! A crash before the edit leaves files that the next opening removes; after it, all rows are
 //! there.
@@ -148,8 +148,7 @@ impl BulkWriter {
         let is_next = self.rows == 0 || self.tables.last_key() < key;
         assert!(is_next, "the keys of a bulk load rise");
         if self.rows == 0 {
-            let newest = self.engine.version().tables().map(|table| table.meta.ts_max()).max();
-            self.tables.loaded_after = newest.unwrap_or_default();
+            self.tables.loaded_after = lock(&self.engine.manifest).state().checkpoint_ts;
         }
         let tree = self.engine.view.load().version.tree_of(key).id;
         self.tables.add(tree, key, Timestamp::ZERO, Value::Put(value))?;

@@ -72,3 +72,19 @@ fn a_bulk_load_stays_newer_than_deletions_whose_table_was_rewritten() {
     layered.disk.rename(&first, &first.with_file_name(table_name(999))).unwrap();
     layered.check_without_manifest();
 }
+
+#[test]
+fn a_bulk_load_stays_newer_than_deletions_that_are_only_in_the_log() {
+    let (mut layered, engine) = empty();
+    layered.commit(&engine, LOADED, 0, Some(b"before"));
+    layered.commit(&engine, LOADED, 0, None);
+    engine.collect(Timestamp::from_raw(layered.ts));
+    layered.flush(&engine);
+    assert!(layered.state().tables.is_empty(), "both were garbage");
+    let (mut writer, key) = (engine.bulk_write(), [&LOADED.prefix()[..], &key(0)].concat());
+    writer.add(&key, b"loaded").unwrap();
+    engine.add_bulk(&mut writer.finish().unwrap(), Timestamp::from_raw(9)).unwrap();
+    layered.rows.insert(key, b"loaded".into());
+    close(engine);
+    layered.check_without_manifest();
+}
