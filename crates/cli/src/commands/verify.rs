@@ -33,8 +33,12 @@ pub(crate) fn run(context: &mut Context, _: Args) -> Result {
             "log_segments": verified.log_segments,
         }));
     }
+    let values = match (verified.value_files, table::bytes(verified.value_file_bytes)) {
+        (0, _) => String::new(),
+        (files, bytes) => format!(", {} of {bytes}", count(files, "value file")),
+    };
     output.line(&format!(
-        "sound: {} with {} in {}, {} in {}",
+        "sound: {} with {} in {}, {} in {}{values}",
         count(verified.tables, "table"),
         count(verified.versions, "version"),
         table::bytes(verified.table_bytes),

@@ -561,6 +561,15 @@ fn rows_of_keys_and_values_that_may_be_no_data_are_named() {
 }
 
 #[test]
+fn a_check_counts_the_files_of_large_values() {
+    let bed = Bed::new();
+    bed.write("t.csv", format!("key,value\na,{}\n", "large".repeat(20_000)));
+    bed.ok(&["import", "t.csv"]);
+    let said = bed.ok(&["verify"]);
+    assert!(said.contains("segment, 1 value file of "), "{said}");
+}
+
+#[test]
 fn an_empty_export_says_why_in_json_too() {
     let bed = Bed::new();
     bed.ok(&["--keyspace", "other", "put", "a", "1"]);
