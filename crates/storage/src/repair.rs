@@ -26,7 +26,8 @@
 //! unfinished compaction or flush had written, and those that were about to be removed: a version
 //! of a key can be in several of them, and is the same in each. [`RepairPlan::doubts`] lists what
 //! the files cannot show: a table that a compaction had replaced may bring back versions that it
-//! dropped.
+//! dropped. The log is read from its oldest record, or from behind damage that is older than the
+//! tables.
 //!
 //! # A crash in the middle
 //! 1. The current files are hard-linked into a folder `damaged-<n>`, or copied there if they may
@@ -279,7 +280,21 @@ impl Salvage {
                 let values = Values::read(disk, &folder, there, &mut plan)?;
                 let tables = Tables::all(&**disk, &folder, &values, &mut plan)?;
                 let in_tables = plan.last_ts;
-                let log = Log::read(&**disk, wal_folder, id, start, None, &mut plan)?;
+                let whole_from =
+                    wal::behind_flushed_damage(&**disk, &wal_folder, id.0, start, in_tables)?;
+                if whole_from > start {
+                    plan.doubts.push(format!(
+                        "whether the tables have all of the log before position {whole_from}: it \
+                         is damaged there and older than they are, so it is left out"
+                    ));
+                }
+                let log = Log::read(&**disk, wal_folder, id, whole_from, None, &mut plan)?;
+                if let Some(last) = log.last_ts.filter(|last| log.is_cut && *last < in_tables) {
+                    plan.doubts.push(format!(
+                        "whether keys are back that were deleted between the timestamps {last} and \
+                         {in_tables}: the log ends before those deletions"
+                    ));
+                }
                 // The oldest segment usually begins with commits that the tables have, too.
                 let is_told = start > oldest || !unreadable.is_empty();
                 if let Some(first) = log.first_ts.filter(|first| *first > in_tables)

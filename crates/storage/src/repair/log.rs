@@ -27,8 +27,9 @@ pub(super) struct Log {
     /// A position beyond every record ever written.
     pub(super) new_start: Lsn,
     new_segment: u64,
-    /// The timestamp of the first commit that is kept.
+    /// The timestamps of the first and the last commit that are kept.
     pub(super) first_ts: Option<Timestamp>,
+    pub(super) last_ts: Option<Timestamp>,
     /// Commits may be lost with a part of it.
     pub(super) is_cut: bool,
 }
@@ -44,7 +45,7 @@ impl Log {
         index: Option<u64>,
         plan: &mut RepairPlan,
     ) -> Result<Log> {
-        let (mut last_index, mut first_ts) = (index.unwrap_or(0), None);
+        let (mut last_index, mut first_ts, mut last_ts) = (index.unwrap_or(0), None, None);
         let part = wal::Part { start, last: None, may_jump: index.is_none() };
         let (recovered, damage) = wal::read_part(disk, &folder, id.0, part, |record| {
             refuse_replicated(&folder, &record)?;
@@ -53,6 +54,7 @@ impl Log {
             if record.kind == RecordKind::Entry {
                 plan.kept_transactions += 1;
                 first_ts.get_or_insert(record.timestamp);
+                last_ts = Some(record.timestamp);
             }
             each_write(&folder, &record, |_, _| plan.kept_versions += 1)
         })?;
@@ -76,7 +78,7 @@ impl Log {
         let beyond = (known.max(recovered.end.next).0 + bytes).max(reach.0 + 1);
         let new_start = Lsn(beyond.next_multiple_of(8)).max(wal::FIRST);
         let new_segment = segments.last().map_or(1, |(number, _)| number + 1);
-        Ok(Log { folder, id, part, last_index, new_start, new_segment, first_ts, is_cut })
+        Ok(Log { folder, id, part, last_index, new_start, new_segment, first_ts, last_ts, is_cut })
     }
 
     /// Writes the intact records to tables of level 0, a memtable at a time.

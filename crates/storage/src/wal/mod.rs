@@ -83,7 +83,9 @@ mod tests;
 
 pub(crate) use group::FIRST;
 pub use group::{Wal, WalOptions, WalStats};
-pub(crate) use reader::salvage::{behind_holes, oldest_position, reach, unreadable_before};
+pub(crate) use reader::salvage::{
+    behind_flushed_damage, behind_holes, oldest_position, reach, unreadable_before,
+};
 pub use reader::{LogEnd, Recovered, SegmentSummary, read_log, readable_segments};
 pub(crate) use reader::{Part, check_is_there, read_part};
 pub(crate) use record::record_bytes;

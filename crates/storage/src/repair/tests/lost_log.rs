@@ -109,3 +109,37 @@ fn a_segment_that_is_gone_without_a_manifest_is_a_doubt() {
     disk.remove(&record_of(&disk, b"key00450").0).unwrap();
     assert!(is_doubted());
 }
+
+/// Returns the keys of [`database`] with all records in one segment, without the manifest, and with
+/// damage in the record of a key.
+fn without_manifest_and_record(number: u64) -> SimDisk {
+    let disk = SimDisk::new();
+    let wal = wal::WalOptions { segment_bytes_min: 1 << 20, ..Default::default() };
+    let (engine, _) =
+        Engine::open(shared(&disk), &path(), EngineOptions { wal, ..options() }).unwrap();
+    (1..=400).for_each(|number| commit(&engine, number));
+    engine.seal(Timestamp::from_raw(400));
+    assert!(engine.flush_next(Timestamp::from_raw(400)).unwrap());
+    (401..=600).for_each(|number| commit(&engine, number));
+    engine.close().unwrap();
+    disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+    let (segment, at) = record_of(&disk, &key(number));
+    disk.flip_bit(segment, at, 1).unwrap();
+    disk
+}
+
+/// All later commits were dropped, and the earlier ones could bring deleted keys back.
+#[test]
+fn without_a_manifest_damage_in_what_the_tables_have_costs_no_commit() {
+    for (damaged, kept, doubt) in [
+        (200, 600, Some("older than they are")),
+        (400, 400, Some("between the timestamps 399 and 400")),
+        (450, 449, None),
+    ] {
+        let disk = without_manifest_and_record(damaged);
+        let plan = apply_to(&disk);
+        assert_eq!(keys_in(&disk), Vec::from_iter(1..=kept));
+        let is_told = plan.doubts.get(1).map(|it| doubt.is_some_and(|doubt| it.contains(doubt)));
+        assert_eq!(is_told, doubt.map(|_| true), "{plan:?}");
+    }
+}

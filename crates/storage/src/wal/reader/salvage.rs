@@ -3,12 +3,13 @@
 use std::ops::Range;
 use std::path::Path;
 
+use base::Timestamp;
 use env::{Disk, OpenMode};
 
 use super::Recovered;
 use super::files::{Used, list_used};
 use crate::wal::segment::{list_segments, segment_name, sound_base};
-use crate::wal::{Lsn, record};
+use crate::wal::{Lsn, RecordKind, record};
 use crate::{Error, Result};
 
 /// Returns the position where the newest contiguous sequence of segments begins; zero if there is
@@ -62,8 +63,39 @@ pub(crate) fn behind_holes(
     if !used.iter().any(|segment| segment.is_cached) {
         return Ok(oldest);
     }
-    let (mut stretches, mut durable) = (Vec::<Range<Lsn>>::new(), oldest);
-    for segment in &used {
+    let (stretches, durable) = stretches(&used, oldest)?;
+    let last = stretches.iter().find(|it| it.span.start <= durable && durable <= it.span.end);
+    Ok(last.map_or(durable, |last| last.span.start))
+}
+
+/// Returns where to begin instead of `start` if the log is damaged before a commit that is no newer
+/// than the tables: behind the last such damage.
+pub(crate) fn behind_flushed_damage(
+    disk: &dyn Disk,
+    folder: &Path,
+    id: [u8; 16],
+    start: Lsn,
+    in_tables: Timestamp,
+) -> Result<Lsn> {
+    let (used, _) = list_used(disk, folder, id, None, &mut Recovered::default())?;
+    let first = used.iter().rposition(|segment| segment.base <= start).unwrap_or(0);
+    let (stretches, _) = stretches(&used[first..], start)?;
+    let last = stretches.iter().rfind(|it| it.first_ts.is_some_and(|ts| ts <= in_tables));
+    Ok(last.map_or(start, |last| last.span.start.max(start)))
+}
+
+/// Whole records without a gap between them.
+struct Stretch {
+    span: Range<Lsn>,
+    /// The timestamp of its first commit.
+    first_ts: Option<Timestamp>,
+}
+
+/// Returns the stretches of some segments, and up to where their records say that the log was
+/// durable; at least `durable`.
+fn stretches(used: &[Used], mut durable: Lsn) -> Result<(Vec<Stretch>, Lsn)> {
+    let mut stretches = Vec::<Stretch>::new();
+    for segment in used {
         let (mut window, mut lsn) = (segment.window(), segment.base);
         while let Some((found, _)) = window.find_header(lsn)? {
             lsn = found;
@@ -72,11 +104,12 @@ pub(crate) fn behind_holes(
                 continue;
             };
             durable = durable.max(record.synced);
-            let start = stretches.pop_if(|last| last.end == lsn).map_or(lsn, |last| last.start);
+            let before = stretches.pop_if(|last| last.span.end == lsn);
+            let (start, first_ts) = before.map_or((lsn, None), |it| (it.span.start, it.first_ts));
+            let ts = (record.kind == RecordKind::Entry).then_some(record.timestamp);
             lsn.0 += taken;
-            stretches.push(start..lsn);
+            stretches.push(Stretch { span: start..lsn, first_ts: first_ts.or(ts) });
         }
     }
-    let last = stretches.iter().find(|it| it.start <= durable && durable <= it.end);
-    Ok(last.map_or(durable, |last| last.start))
+    Ok((stretches, durable))
 }
