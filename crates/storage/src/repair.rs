@@ -26,8 +26,7 @@
 //! unfinished compaction or flush had written, and those that were about to be removed: a version
 //! of a key can be in several of them, and is the same in each. [`RepairPlan::doubts`] lists what
 //! the files cannot show: a table that a compaction had replaced may bring back versions that it
-//! dropped. The log is read from its oldest record, or from behind damage that is older than the
-//! tables.
+//! dropped. Damage in the log that is older than the tables does not end it.
 //!
 //! # A crash in the middle
 //! 1. The current files are hard-linked into a folder `damaged-<n>`, or copied there if they may
@@ -249,7 +248,7 @@ impl Salvage {
                 let values = Values::read(disk, &folder, named, &mut plan)?;
                 let tables = Tables::named(&**disk, &folder, state, &values, &mut plan)?;
                 (loses_past, kept_in_tables) = (!plan.losses.is_empty(), plan.kept_versions);
-                let log = Log::read(&**disk, wal_folder, id, start, Some(index), &mut plan)?;
+                let log = Log::read(&**disk, wal_folder, id, (start, &[]), Some(index), &mut plan)?;
                 // The lost parts may have contained older versions.
                 if loses_past {
                     let last_ts = plan.last_ts.max(highest_ts);
@@ -280,15 +279,15 @@ impl Salvage {
                 let values = Values::read(disk, &folder, there, &mut plan)?;
                 let tables = Tables::all(&**disk, &folder, &values, &mut plan)?;
                 let in_tables = plan.last_ts;
-                let whole_from =
+                let later =
                     wal::behind_flushed_damage(&**disk, &wal_folder, id.0, start, in_tables)?;
-                if whole_from > start {
+                if let Some(end) = later.last() {
                     plan.doubts.push(format!(
-                        "whether the tables have all of the log before position {whole_from}: it \
-                         is damaged there and older than they are, so it is left out"
+                        "whether the tables have the damaged commits before position {end} of the \
+                         log, which are older than they are: keys that those deleted may be back"
                     ));
                 }
-                let log = Log::read(&**disk, wal_folder, id, whole_from, None, &mut plan)?;
+                let log = Log::read(&**disk, wal_folder, id, (start, &later), None, &mut plan)?;
                 if let Some(last) = log.last_ts.filter(|last| log.is_cut && *last < in_tables) {
                     plan.doubts.push(format!(
                         "whether keys are back that were deleted between the timestamps {last} and \

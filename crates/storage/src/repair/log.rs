@@ -21,7 +21,8 @@ use crate::{Error, Result};
 pub(super) struct Log {
     folder: PathBuf,
     id: DatabaseId,
-    part: wal::Part,
+    /// Each but the last ends at damage.
+    parts: Vec<wal::Part>,
     /// The index of the last record that is kept.
     pub(super) last_index: u64,
     /// A position beyond every record ever written.
@@ -36,28 +37,34 @@ pub(super) struct Log {
 
 impl Log {
     /// Reads the log from a position on, after the record `index` if a manifest names that, and
-    /// reports in the plan what is kept and what is lost.
+    /// reports in the plan what is kept and what is lost. After damage it goes on at the `later`
+    /// positions.
     pub(super) fn read(
         disk: &dyn Disk,
         folder: PathBuf,
         id: DatabaseId,
-        start: Lsn,
+        (start, later): (Lsn, &[Lsn]),
         index: Option<u64>,
         plan: &mut RepairPlan,
     ) -> Result<Log> {
         let (mut last_index, mut first_ts, mut last_ts) = (index.unwrap_or(0), None, None);
-        let part = wal::Part { start, last: None, may_jump: index.is_none() };
-        let (recovered, damage) = wal::read_part(disk, &folder, id.0, part, |record| {
-            refuse_replicated(&folder, &record)?;
-            plan.last_ts = plan.last_ts.max(record.timestamp);
-            last_index = record.index;
-            if record.kind == RecordKind::Entry {
-                plan.kept_transactions += 1;
-                first_ts.get_or_insert(record.timestamp);
-                last_ts = Some(record.timestamp);
-            }
-            each_write(&folder, &record, |_, _| plan.kept_versions += 1)
-        })?;
+        let part = |start: &Lsn| wal::Part { start: *start, last: None, may_jump: index.is_none() };
+        let parts = Vec::from_iter([start].iter().chain(later).map(part));
+        let (mut recovered, mut damage) = (wal::Recovered::default(), None);
+        for part in &parts {
+            (recovered, damage) = wal::read_part(disk, &folder, id.0, *part, |record| {
+                refuse_replicated(&folder, &record)?;
+                plan.last_ts = plan.last_ts.max(record.timestamp);
+                last_index = record.index;
+                if record.kind == RecordKind::Entry {
+                    plan.kept_transactions += 1;
+                    first_ts.get_or_insert(record.timestamp);
+                    last_ts = Some(record.timestamp);
+                }
+                each_write(&folder, &record, |_, _| plan.kept_versions += 1)
+            })?;
+            plan.damages.extend(damage.clone().map(|damage| damage.into_error().to_string()));
+        }
         let segments = wal::list_segment_files(disk, &folder)?;
         // Files without a header are no log.
         let is_missing = recovered.segments.is_empty() && start == Lsn(0);
@@ -69,7 +76,6 @@ impl Log {
                 recovered.end.next, plan.last_ts
             ));
         }
-        plan.damages.extend(damage.map(|damage| damage.into_error().to_string()));
         let bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
         let known = recovered.segments.last().map_or(start, |last| last.end.max(start));
         // No position may be used twice: not in a segment whose header cannot be read, nor in the
@@ -78,7 +84,7 @@ impl Log {
         let beyond = (known.max(recovered.end.next).0 + bytes).max(reach.0 + 1);
         let new_start = Lsn(beyond.next_multiple_of(8)).max(wal::FIRST);
         let new_segment = segments.last().map_or(1, |(number, _)| number + 1);
-        Ok(Log { folder, id, part, last_index, new_start, new_segment, first_ts, last_ts, is_cut })
+        Ok(Log { folder, id, parts, last_index, new_start, new_segment, first_ts, last_ts, is_cut })
     }
 
     /// Writes the intact records to tables of level 0, a memtable at a time.
@@ -91,13 +97,15 @@ impl Log {
         let mut writer =
             LogWriter { shape, limits, replay: None, unlooked_bytes: 0, edit: Edit::default() };
         let disk = new.disk;
-        wal::read_part(disk, &self.folder, self.id.0, self.part, |record| {
-            writer.make_room(new, record.payload.len())?;
-            let replay = writer.replay.get_or_insert_with(new_replay);
-            each_write(&self.folder, &record, |key, value| {
-                replay.insert(key, record.timestamp, value);
-            })
-        })?;
+        for part in &self.parts {
+            wal::read_part(disk, &self.folder, self.id.0, *part, |record| {
+                writer.make_room(new, record.payload.len())?;
+                let replay = writer.replay.get_or_insert_with(new_replay);
+                each_write(&self.folder, &record, |key, value| {
+                    replay.insert(key, record.timestamp, value);
+                })
+            })?;
+        }
         writer.flush(new)?;
         Ok(writer.edit)
     }

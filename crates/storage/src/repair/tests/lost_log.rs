@@ -128,7 +128,7 @@ fn without_manifest_and_record(number: u64) -> SimDisk {
     disk
 }
 
-/// All later commits were dropped, and the earlier ones could bring deleted keys back.
+/// All later commits were dropped.
 #[test]
 fn without_a_manifest_damage_in_what_the_tables_have_costs_no_commit() {
     for (damaged, kept, doubt) in [
@@ -142,4 +142,13 @@ fn without_a_manifest_damage_in_what_the_tables_have_costs_no_commit() {
         let is_told = plan.doubts.get(1).map(|it| doubt.is_some_and(|doubt| it.contains(doubt)));
         assert_eq!(is_told, doubt.map(|_| true), "{plan:?}");
     }
+}
+
+#[test]
+fn the_records_before_such_damage_make_up_for_a_damaged_table() {
+    let disk = without_manifest_and_record(390);
+    disk.flip_bit(file_of(&disk, "tables/"), 100, 1).unwrap();
+    let plan = apply_to(&disk);
+    assert!(plan.damages.iter().any(|damage| damage.contains(".wal")), "{plan:?}");
+    assert_eq!(keys_in(&disk), Vec::from_iter(1..=600));
 }

@@ -68,20 +68,20 @@ pub(crate) fn behind_holes(
     Ok(last.map_or(durable, |last| last.span.start))
 }
 
-/// Returns where to begin instead of `start` if the log is damaged before a commit that is no newer
-/// than the tables: behind the last such damage.
+/// Returns where the log goes on behind each damage after `start` that a commit follows which is no
+/// newer than the tables.
 pub(crate) fn behind_flushed_damage(
     disk: &dyn Disk,
     folder: &Path,
     id: [u8; 16],
     start: Lsn,
     in_tables: Timestamp,
-) -> Result<Lsn> {
+) -> Result<Vec<Lsn>> {
     let (used, _) = list_used(disk, folder, id, None, &mut Recovered::default())?;
     let first = used.iter().rposition(|segment| segment.base <= start).unwrap_or(0);
     let (stretches, _) = stretches(&used[first..], start)?;
-    let last = stretches.iter().rfind(|it| it.first_ts.is_some_and(|ts| ts <= in_tables));
-    Ok(last.map_or(start, |last| last.span.start.max(start)))
+    let flushed = stretches.iter().filter(|it| it.first_ts.is_some_and(|ts| ts <= in_tables));
+    Ok(flushed.map(|it| it.span.start).filter(|lsn| *lsn > start).collect())
 }
 
 /// Whole records without a gap between them.
