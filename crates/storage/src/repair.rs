@@ -283,8 +283,8 @@ impl Salvage {
                     wal::behind_flushed_damage(&**disk, &wal_folder, id.0, start, in_tables)?;
                 if let Some(end) = later.last() {
                     plan.doubts.push(format!(
-                        "whether the tables have the damaged commits before position {end} of the \
-                         log, which are older than they are: keys that those deleted may be back"
+                        "whether the tables have the commits that are damaged in the old log, \
+                         before position {end}: keys that those deleted may be back"
                     ));
                 }
                 let log = Log::read(&**disk, wal_folder, id, (start, &later), None, &mut plan)?;

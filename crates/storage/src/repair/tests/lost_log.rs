@@ -132,7 +132,7 @@ fn without_manifest_and_record(number: u64) -> SimDisk {
 #[test]
 fn without_a_manifest_damage_in_what_the_tables_have_costs_no_commit() {
     for (damaged, kept, doubt) in [
-        (200, 600, Some("older than they are")),
+        (200, 600, Some("damaged in the old log")),
         (400, 400, Some("between the timestamps 399 and 400")),
         (450, 449, None),
     ] {

@@ -68,8 +68,8 @@ pub(crate) fn behind_holes(
     Ok(last.map_or(durable, |last| last.span.start))
 }
 
-/// Returns where the log goes on behind each damage after `start` that a commit follows which is no
-/// newer than the tables.
+/// Returns where the log goes on behind damage that is older than the tables, from `start` on.
+/// Damage counts as older if the next commit is at or below `in_tables`.
 pub(crate) fn behind_flushed_damage(
     disk: &dyn Disk,
     folder: &Path,
