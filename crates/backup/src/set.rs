@@ -128,8 +128,8 @@ impl Set {
     }
 }
 
-/// Returns the sets that lead to a moment, in order, or to the newest one. They are sorted by their
-/// ends.
+/// Takes sets that are sorted by their ends, and returns those that lead to a moment, in order, or
+/// to the newest one.
 ///
 /// # Errors
 /// `Invalid`, with the nearest moments that there are.
@@ -185,7 +185,7 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
     }
 }
 
-/// Returns the moments to which sets lead that are sorted by their ends.
+/// Takes sets that are sorted by their ends, and returns the moments that can be restored.
 pub(crate) fn moments(sets: &[Set]) -> Vec<(Timestamp, Timestamp)> {
     let mut moments: Vec<(Timestamp, Timestamp)> = Vec::new();
     for set in sets {
@@ -236,7 +236,7 @@ pub(crate) fn stranded(sets: &[Set]) -> Vec<&Set> {
     sets.iter().filter(is_stranded).collect()
 }
 
-/// Says what can be restored in place of a moment whose way has a damaged set.
+/// Says what can be restored instead, if the restore of a moment has met a damaged set.
 pub(crate) fn way_around(sets: &[Set], damaged: &Set, to: Timestamp) -> Option<String> {
     let others = Vec::from_iter(sets.iter().filter(|set| set.id != damaged.id).cloned());
     let (_, end) = moments(&others).into_iter().rfind(|(begin, _)| *begin <= to)?;

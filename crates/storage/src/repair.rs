@@ -26,7 +26,7 @@
 //! unfinished compaction or flush had written, and those that were about to be removed: a version
 //! of a key can be in several of them, and is the same in each. [`RepairPlan::doubts`] lists what
 //! the files cannot show: a table that a compaction had replaced may bring back versions that it
-//! dropped. Damage in the log that is older than the tables does not end it.
+//! dropped. The log is read on past damage that is older than the tables.
 //!
 //! # A crash in the middle
 //! 1. The current files are hard-linked into a folder `damaged-<n>`, or copied there if they may

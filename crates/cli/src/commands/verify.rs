@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::Context;
-use crate::exit::Result;
+use crate::exit::{Result, say};
 use crate::table::{self, count};
 
 /// Reads everything on disk and checks it; exits with 4 and names file and offset if something is
@@ -33,12 +33,13 @@ pub(crate) fn run(context: &mut Context, _: Args) -> Result {
             "log_segments": verified.log_segments,
         }));
     }
-    let values = match (verified.value_files, table::bytes(verified.value_file_bytes)) {
-        (0, _) => String::new(),
-        (files, bytes) => format!(", {} of {bytes}", count(files, "value file")),
-    };
+    if verified.value_files > 0 {
+        // A notice, because scripts read the line below.
+        let (files, bytes) = (verified.value_files, table::bytes(verified.value_file_bytes));
+        say(&format!("{} of {bytes} checked, too", count(files, "value file")));
+    }
     output.line(&format!(
-        "sound: {} with {} in {}, {} in {}{values}",
+        "sound: {} with {} in {}, {} in {}",
         count(verified.tables, "table"),
         count(verified.versions, "version"),
         table::bytes(verified.table_bytes),

@@ -565,8 +565,8 @@ fn a_check_counts_the_files_of_large_values() {
     let bed = Bed::new();
     bed.write("t.csv", format!("key,value\na,{}\n", "large".repeat(20_000)));
     bed.ok(&["import", "t.csv"]);
-    let said = bed.ok(&["verify"]);
-    assert!(said.contains("segment, 1 value file of "), "{said}");
+    let said = bed.holm(&["verify"], b"");
+    assert!(said.err.contains("1 value file of ") && said.out.ends_with(b"segment\n"), "{said:?}");
 }
 
 #[test]

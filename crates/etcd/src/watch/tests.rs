@@ -198,10 +198,13 @@ async fn stall_a_replay(free_places: u32) {
             async || revision_of(&answers.recv().await.unwrap().unwrap().decoded().events[0]);
         assert_eq!((next().await, api.replays.available_permits()), (2, free_places as usize - 1));
         tokio::time::pause();
-        while api.replays.available_permits() < free_places as usize && free_places > 1 {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+        let all = api.replays.acquire_many(free_places);
+        // With a place to spare, nothing waits for the one that the watch has.
+        if free_places > 1 {
+            tokio::time::sleep(Duration::from_secs(3600)).await;
+            assert_eq!(api.replays.available_permits(), free_places as usize);
         }
-        drop(api.replays.acquire().await);
+        drop(all.await);
         tokio::time::resume();
         assert_eq!([next().await, next().await, next().await], [3, 4, 5]);
     };

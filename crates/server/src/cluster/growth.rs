@@ -96,13 +96,10 @@ impl Refused {
 
     /// Records a refusal. Returns true if it is to be logged.
     fn add(&mut self, start: Bytes, now: Instant) -> bool {
-        let counts = |(refused_at, logged_at): &(Instant, Instant)| {
-            now - *logged_at < WARN_EVERY || now - *refused_at < AGAIN
-        };
-        self.0.retain(|_, times| counts(times));
-        let (refused_at, logged_at) = self.0.entry(start).or_insert((now, now));
-        *refused_at = now;
-        *logged_at == now
+        self.0.retain(|_, (_, logged_at)| now - *logged_at < WARN_EVERY);
+        let is_new = !self.0.contains_key(&start);
+        self.0.entry(start).or_insert((now, now)).0 = now;
+        is_new
     }
 }
 

@@ -292,14 +292,28 @@ mod tests {
         assert_eq!(map.within(&ORDERS.range(&(..).into())).unwrap(), 1..3);
     }
 
+    /// Returns a map whose shards have these leaders.
+    fn led_by(leaders: &[Arc<Leader>]) -> Map {
+        let mut shards = map().shards;
+        for ((shard, leader), number) in shards.iter_mut().zip(leaders).zip([3, 2, 1]) {
+            (shard.at, shard.leader) = (At::There(leader.clone()), number);
+        }
+        Map::new(shards)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_commit_has_its_leaders_and_that_of_the_first_shard_checked() {
+        let (_ports, leaders): (Vec<_>, Vec<_>) = (0..3).map(|_| Leader::silent()).unzip();
+        let map = led_by(&leaders);
+        map.doubt_ways(&[&map.shards[2]]);
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        assert_eq!([0, 1, 2].map(|at| leaders[at].is_lost()), [true, false, true]);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_call_for_a_lost_leader_is_sent_to_a_node_that_may_reach_it() {
         let (_ports, leaders): (Vec<_>, Vec<_>) = (0..3).map(|_| Leader::silent()).unzip();
-        let mut shards = map().shards;
-        for ((shard, leader), number) in shards.iter_mut().zip(&leaders).zip([3, 2, 1]) {
-            (shard.at, shard.leader) = (At::There(leader.clone()), number);
-        }
-        let map = Map::new(shards);
+        let map = led_by(&leaders);
         let [first, second, third] = [0, 1, 2].map(|at| &map.shards[at]);
         let better = |checked: Answered<()>| {
             let refusal = checked.err()?;

@@ -208,7 +208,8 @@ pub(super) fn rewrite(
                 Some(begun) => begun,
                 None => begun.insert(new.begin_table()?),
             };
-            // Without a manifest, the high number of this table would make a bulk load too new.
+            // Rows of a bulk load get their timestamp. If the manifest were lost later, they would
+            // otherwise be dated by the high number of this table, and hide newer commits.
             builder.add(entry.key, meta.ts_override.unwrap_or(entry.ts), value)?;
         }
         let Some((number, builder)) = begun else { continue };
