@@ -12,6 +12,9 @@
 //! memtables are flushed, and one manifest edit at the end names all their tables. A crash before
 //! it changes nothing.
 //!
+//! Files that the manifest does not name are removed only once the log is known to be sound: if an
+//! earlier manifest was put back, they have the newest data.
+//!
 //! # On a full disk
 //! If there is no space for those tables, the log is read again, and full memtables are kept as
 //! sealed ones until they can be flushed: the database can be read, and accepts commits again once
@@ -19,7 +22,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -89,6 +92,9 @@ struct Replayer<'a> {
     full: Full,
     /// Memtables that are kept, the newest first.
     sealed: Vec<Arc<Sealed>>,
+    directory: &'a Directory,
+    /// Files that the manifest does not name, until they are removed.
+    orphans: Vec<PathBuf>,
     store: &'a TableStore,
     compaction: &'a CompactionOptions,
     hash_seed: u64,
@@ -153,6 +159,12 @@ impl Replayer<'_> {
             self.sealed.insert(0, Arc::new(sealed));
             return Ok(());
         }
+        if !self.orphans.is_empty() {
+            // The new tables need their numbers and their space.
+            let (disk, id) = (self.directory.disk(), self.directory.id().0);
+            wal::read_log(&**disk, &self.directory.wal_path(), id, next, |_| Ok(()))?;
+            self.remove_orphans()?;
+        }
         let written: Written = write_memtable(
             self.store,
             self.compaction,
@@ -167,6 +179,13 @@ impl Replayer<'_> {
         self.edit.added_values.extend(edit.added_values);
         self.edit.log_start = Some(next.0);
         self.flushed_ts = self.last_ts;
+        Ok(())
+    }
+
+    fn remove_orphans(&mut self) -> Result<()> {
+        for orphan in self.orphans.drain(..) {
+            self.directory.disk().remove(&orphan).map_err(Error::io(&orphan, "remove"))?;
+        }
         Ok(())
     }
 }
@@ -230,16 +249,12 @@ pub(super) fn open(
         |meta| tables.open_values(meta),
     )?;
     let (wal_path, start) = (directory.wal_path(), Lsn(state.log_start));
-    if !orphans.is_empty() {
-        // If an earlier manifest was put back, these files have the newest data.
-        wal::check_is_there(&*disk, &wal_path, directory.id().0, start)?;
-    }
-    for orphan in &orphans {
-        disk.remove(orphan).map_err(Error::io(orphan, "remove"))?;
-    }
+    let orphan_count = orphans.len() as u64;
     let mut replayer = Replayer {
         full,
         sealed: Vec::new(),
+        directory: &directory,
+        orphans,
         store: &tables,
         compaction: &compaction,
         hash_seed,
@@ -260,6 +275,7 @@ pub(super) fn open(
             Some(visit) => visit(&record),
             None => replayer.take(&wal_path, &record),
         })?;
+    replayer.remove_orphans()?;
     let Replayer {
         sealed, replay, version, mut edit, records, last_ts, flushed_ts, pauses, ..
     } = replayer;
@@ -271,7 +287,7 @@ pub(super) fn open(
         tables: state.tables.len() as u64,
         replayed: records,
         torn_bytes: recovered.torn_bytes,
-        orphans: orphans.len() as u64,
+        orphans: orphan_count,
     };
     let last_index = recovered.end.last_index.unwrap_or(state.log_index);
     let wal = Wal::open(disk, wal_path, directory.id().0, wal, &recovered, last_index)?;

@@ -87,7 +87,7 @@ pub(crate) use reader::salvage::{
     behind_flushed_damage, behind_holes, oldest_position, reach, unreadable_before,
 };
 pub use reader::{LogEnd, Recovered, SegmentSummary, read_log, readable_segments};
-pub(crate) use reader::{Part, check_is_there, read_part};
+pub(crate) use reader::{Part, read_part};
 pub(crate) use record::record_bytes;
 pub use record::{EMBEDDED_GROUP, Record, RecordKind};
 pub(crate) use segment::{begin_at, list_segment_files};

@@ -129,30 +129,6 @@ pub fn read_log(
     damage.map_or(Ok(recovered), |damage| Err(damage.into_error()))
 }
 
-/// Checks that the log is there from `start` on, by the headers of the segments and the records of
-/// the last one.
-///
-/// # Errors
-/// `Damaged`; the system's errors.
-pub(crate) fn check_is_there(
-    disk: &dyn Disk,
-    folder: &Path,
-    database_id: [u8; 16],
-    start: Lsn,
-) -> Result<()> {
-    let recovered = &mut Recovered::default();
-    let (mut used, damaged) = list_used(disk, folder, database_id, None, recovered)?;
-    let part = Part { start, ..Part::default() };
-    let damage = cut_at_damage(&mut used, damaged, folder, part, recovered)?;
-    if let Some(damage) = damage {
-        return Err(damage.into_error());
-    }
-    // In a cached log, a header says nothing of the records. The last ones may name a lost segment.
-    let last = used.last().filter(|_| !used.iter().any(|segment| segment.is_early));
-    let start = last.map_or(start, |last| start.max(last.base));
-    read_log(disk, folder, database_id, start, |_| Ok(())).map(drop)
-}
-
 /// Returns the segments of the log, up to the first damaged one.
 ///
 /// # Errors

@@ -361,3 +361,39 @@ fn a_flush_that_a_full_disk_interrupts_takes_one_memtable() {
         );
     }
 }
+
+/// With an earlier manifest put back, the opening removed the newer tables and only then refused
+/// the log. The right manifest was of no use afterwards.
+#[test]
+fn an_opening_that_refuses_the_log_leaves_the_tables_that_the_manifest_does_not_name() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    for raw in 1..=12 {
+        put(&engine, raw, &format!("key-{raw}"), &[raw as u8; 20 << 10]);
+    }
+    let earlier = disk.crash(CrashMode::KeepUnsynced);
+    flush(&engine, 12).unwrap();
+    let table = &tables(&disk)[0];
+    let newer = disk.read_file(table).unwrap();
+    earlier.write_file(table, &newer).unwrap();
+
+    let names = segments(&earlier);
+    // The small memtable is full, and flushed, before the damage is reached.
+    for memtable_bytes in [16 << 10, options().memory.memtable_bytes] {
+        let memory = MemoryOptions { memtable_bytes, ..options().memory };
+        let open = |disk: &SimDisk| {
+            let options = EngineOptions { memory, ..options() };
+            Engine::open(Arc::new(disk.clone()), Path::new(PATH), options)
+        };
+        for (name, is_lost) in
+            [(&names[8], false), (&names[8], true), (names.last().unwrap(), true)]
+        {
+            let disk = earlier.crash(CrashMode::KeepUnsynced);
+            let segment = Path::new(PATH).join("wal").join(name);
+            if is_lost { disk.remove(&segment) } else { disk.flip_bit(&segment, 9000, 1) }.unwrap();
+            assert_matches!(open(&disk).map(drop), Err(Error::Damaged { .. }));
+            assert!(disk.read_file(table).is_ok_and(|bytes| bytes == newer), "{name}");
+        }
+        assert_eq!(open(&earlier.crash(CrashMode::KeepUnsynced)).unwrap().1.orphans, 1);
+    }
+}

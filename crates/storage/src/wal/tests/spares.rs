@@ -53,15 +53,6 @@ fn so_is_the_loss_of_a_segment_that_begins_exactly_at_the_start() {
     assert_matches!(open(&disk, base).map(drop), Err(Error::Damaged { .. }));
 }
 
-/// The opening removed tables that had the commits of that segment, and only then refused the log.
-#[test]
-fn the_check_before_tables_are_removed_finds_a_lost_newest_segment() {
-    let (disk, _) = with_a_spare(true);
-    check_is_there(&disk, &folder(), ID, FIRST).unwrap();
-    disk.remove(&folder().join(segment_name(2))).unwrap();
-    assert_matches!(check_is_there(&disk, &folder(), ID, FIRST), Err(Error::Damaged { .. }));
-}
-
 #[test]
 fn a_log_may_go_on_behind_the_record_that_names_the_next_segment() {
     let (disk, _) = with_a_spare(false);
