@@ -271,3 +271,36 @@ fn a_hold_survives_a_stop_at_any_operation_with_its_past() {
     }
     assert!(stop > 150 && held > 300, "{stop} stops, {held} holds");
 }
+
+/// The hold of etcd stands just before the last commit. Deletes before it freed nothing until the
+/// hold had moved by ten minutes.
+#[test]
+fn deletes_before_a_hold_free_a_full_disk() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    disk.set_capacity_bytes(40 << 20);
+    let options = holm::Options::new().memory(32 << 20).retention(Duration::from_secs(1));
+    let db = open(&disk, &clock, &options).unwrap();
+    let space = db.keyspace("rows").unwrap();
+    let mut random = env::SeededRandom::new(1);
+    let mut put = |key: u32| {
+        let value: Vec<u8> =
+            (0..12_500).flat_map(|_| random.below(u64::MAX).to_le_bytes()).collect();
+        let written = db.put(&space, key.to_be_bytes(), value);
+        _ = db.maintain();
+        written
+    };
+    let rows = (0..).take_while(|key| put(*key).is_ok()).count() as u32;
+    for key in 0..rows {
+        db.delete(&space, key.to_be_bytes()).unwrap();
+    }
+    let held = db.now().prev();
+    db.hold("etcd", held, None).unwrap();
+    for _ in 0..20 {
+        clock.advance(LONG_MS);
+        _ = db.maintain();
+    }
+    assert!(disk.allocated_bytes() < 25 << 20, "{:?}", disk.files());
+    // The last deletion is newer than the hold.
+    assert!(db.at(held).unwrap().get(&space, (rows - 1).to_be_bytes()).unwrap().is_some());
+    put(0).unwrap();
+}

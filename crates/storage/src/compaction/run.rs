@@ -118,20 +118,24 @@ pub fn run(
     };
     let raw_bytes = plan.inputs.iter().map(|table| table.raw_bytes).sum();
     let total = Total::Bytes { raw_bytes, bytes: plan.input_bytes() };
-    let above =
-        (!plan.above.is_empty()).then(|| Above { cursor: merged(&plan.above), is_sought: false });
+    let above = (!plan.above.is_empty()).then(|| Above {
+        cursor: merged(&plan.above),
+        is_sought: false,
+        watermark: options.watermark,
+    });
     let source = Source { total, values: version.values(), above };
     write_from(plan, merged(&plan.inputs), source, options, create, progress)
 }
 
-/// The tables of [`Plan::above`], all at or below the watermark.
+/// The tables of [`Plan::above`].
 struct Above {
     cursor: Merge<RunCursor>,
     is_sought: bool,
+    watermark: Timestamp,
 }
 
 impl Above {
-    /// Returns true if they have a newer version. Keys must come in order.
+    /// Returns true if they have a newer version at or below the watermark. Keys must come in order.
     fn hides(&mut self, key: &[u8], ts: Timestamp) -> crate::Result<bool> {
         if !std::mem::replace(&mut self.is_sought, true) {
             self.cursor.seek(key, Timestamp::MAX)?;
@@ -139,6 +143,7 @@ impl Above {
         while let Some(entry) = self.cursor.entry() {
             match compare(entry.key, key) {
                 Ordering::Less => _ = self.cursor.next()?,
+                Ordering::Equal if entry.ts > self.watermark => _ = self.cursor.next()?,
                 order => return Ok(order.is_eq() && entry.ts > ts),
             }
         }

@@ -12,6 +12,9 @@
 //!
 //! The tombstones stay, until merges fit again. So the tables do not show what was swept, and
 //! [`Sweeps`] records it. After a restart, tables may be swept once more.
+//!
+//! A table's tombstones count once the watermark has passed all of it, or has come to a stand in
+//! it: a hold may keep it there, just behind the deletions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,11 +30,17 @@ use crate::version::{LEVELS, TreeId};
 /// A table is swept if tombstones may hide this share of its rows, as for merges on a full disk.
 const SHARE_MIN: f64 = 0.01;
 
+/// Time after which a watermark that has not moved is taken to be held, in milliseconds.
+const STANDS_MS: u64 = 10_000;
+
 /// Which tables are left to be swept.
 #[derive(Debug, Default)]
 pub(crate) struct Sweeps {
-    /// The tables whose tombstones are counted in `due`.
-    counted: BTreeSet<u64>,
+    /// The tables whose tombstones are counted in `due`, and up to which timestamp.
+    counted: BTreeMap<u64, Timestamp>,
+    /// The last watermark and since when it is known, and one that has stood still.
+    watermark: (Timestamp, u64),
+    held: Option<Timestamp>,
     due: BTreeMap<u64, Due>,
     /// The last table that was chosen, if its tombstones were counted: so are those of its outputs.
     last: Option<Outputs>,
@@ -50,9 +59,18 @@ struct Due {
 struct Outputs {
     place: (TreeId, u8, u64),
     first_number: u64,
+    counted: Timestamp,
 }
 
 impl Sweeps {
+    /// Notices whether the watermark stands still.
+    pub(crate) fn look_at(&mut self, watermark: Timestamp, now_ms: u64) {
+        if watermark != self.watermark.0 {
+            self.watermark = (watermark, now_ms);
+        }
+        self.held = (now_ms.abs_diff(self.watermark.1) >= STANDS_MS).then_some(watermark);
+    }
+
     /// Returns the sweep that seems to need the least room, of those that were tried least often.
     /// The last one must have ended. New files get numbers from `next_file` on.
     pub(crate) fn next(
@@ -65,11 +83,13 @@ impl Sweeps {
     ) -> Option<Plan> {
         let all = || shape.trees.iter().flat_map(|tree| tables(tree).map(move |it| (tree, it)));
         self.follow(all().map(|(_, table)| &**table));
+        let is_held = self.held == Some(watermark);
         let hides = |table: &TableMeta| {
-            table.tombstones > 0 && table.ts_max() <= watermark && !busy.has(table.number)
+            let needed = if is_held { table.ts_min() } else { table.ts_max() };
+            table.tombstones > 0 && needed <= watermark && !busy.has(table.number)
         };
         for (tree, upper) in all().filter(|(_, table)| hides(table)) {
-            self.count(tree, upper);
+            self.count(tree, upper, upper.ts_max().min(watermark));
         }
         let ranked = all().filter(|(_, table)| !busy.has(table.number));
         let ranked = ranked.filter_map(|(tree, table)| {
@@ -79,8 +99,9 @@ impl Sweeps {
         });
         let (_, tree, table) = ranked.min_by_key(|(rank, ..)| *rank)?;
         self.due.entry(table.number).or_default().tries += 1;
-        let outputs = Outputs { place: place_of(table), first_number: next_file };
-        self.last = self.counted.contains(&table.number).then_some(outputs);
+        let outputs =
+            |counted| Outputs { place: place_of(table), first_number: next_file, counted };
+        self.last = self.counted.get(&table.number).copied().map(outputs);
 
         let view = View { tree, options, busy, watermark, now_ms: 0, values: &[], worn: &[] };
         let target = Target { level: table.level.into(), run: table.run };
@@ -95,20 +116,22 @@ impl Sweeps {
         for table in live {
             numbers.insert(table.number);
             let is_output =
-                |it: &Outputs| table.number >= it.first_number && place_of(table) == it.place;
-            if last.as_ref().is_some_and(is_output) {
-                self.counted.insert(table.number);
+                |it: &&Outputs| table.number >= it.first_number && place_of(table) == it.place;
+            if let Some(outputs) = last.as_ref().filter(is_output) {
+                self.counted.insert(table.number, outputs.counted);
             }
         }
-        self.counted.retain(|number| numbers.contains(number));
+        self.counted.retain(|number, _| numbers.contains(number));
         self.due.retain(|number, _| numbers.contains(number));
     }
 
-    /// Spreads the tombstones of a table evenly over the rows beneath it, unless that was done.
-    fn count(&mut self, tree: &TreeShape, upper: &TableMeta) {
-        if !self.counted.insert(upper.number) {
+    /// Spreads the tombstones of a table evenly over the rows beneath it, unless that was done up
+    /// to this timestamp.
+    fn count(&mut self, tree: &TreeShape, upper: &TableMeta, until: Timestamp) {
+        if self.counted.get(&upper.number).is_some_and(|counted| *counted >= until) {
             return;
         }
+        self.counted.insert(upper.number, until);
         let keys = (upper.first_key().clone(), upper.last_key().clone());
         let beneath = tree.levels.iter().flatten().flat_map(|run| overlapped(run, &keys));
         let beneath = Vec::from_iter(beneath.filter(|lower| lies_above(upper, lower)));

@@ -221,6 +221,7 @@ impl Engine {
             if now_ms.abs_diff(compactions.damage_ms) >= DAMAGE_PAUSE_MS {
                 compactions.in_progress.forget_damage();
             }
+            compactions.sweeps.look_at(watermark, now_ms);
             let (choice, unmeasured) = match self.pick_sweep(&mut compactions, &shape, watermark) {
                 Some(sweep) => (sweep, Vec::new()),
                 None => self.pick(by_hand, &shape, &compactions.in_progress, watermark, now_ms),

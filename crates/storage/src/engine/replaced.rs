@@ -35,6 +35,7 @@ const LOG_BYTES_MIN: u64 = 4 << 20;
 
 /// Time between two checks of a memtable that is being written to, and before the first, in
 /// milliseconds. A busy database fills it sooner, and a check costs about as much as a flush.
+/// A full disk does not wait for it.
 const LOOK_EVERY_MS: u64 = 10 * 60 * 1000;
 
 /// What was found in the active memtable so far.
@@ -67,7 +68,9 @@ impl Engine {
         // Without writes, and with all versions past the retention, there is nothing to wait for.
         let is_all_past = replaced.until < visible && visible <= watermark;
         let is_last_look = is_all_past && lock(&self.calm).is_quiet();
-        let is_time = is_last_look || watermark.wall_ms() >= replaced.next_ms;
+        // A hold may stop the watermark before the next look is due.
+        let is_time =
+            is_last_look || watermark.wall_ms() >= replaced.next_ms || self.reserve.wants_space();
         if self.is_read_only || watermark <= replaced.until || !is_time {
             return Ok(false);
         }

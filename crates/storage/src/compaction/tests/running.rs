@@ -136,6 +136,12 @@ proptest! {
             watermark = watermark.max((all.len() as u64).saturating_sub(*lag));
             let edit = flush(&mut fixture, versions, watermark);
             fixture.apply(&edit);
+            if lag % 4 == 0 {
+                // A hold keeps the watermark where it is, perhaps inside of tables.
+                for now_ms in [0, u64::MAX] {
+                    sweeps.look_at(Timestamp::from_raw(watermark), now_ms);
+                }
+            }
             if lag % 2 == 0 {
                 sweep(&mut sweeps, &mut fixture, watermark);
             }
