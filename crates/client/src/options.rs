@@ -183,7 +183,8 @@ impl Options {
     /// Shows servers a token, as `holm user token` makes them, in place of a password.
     #[cfg(feature = "remote")]
     pub fn token(mut self, token: impl Into<String>) -> Options {
-        self.session = Some(Arc::new(Session::with_token(token.into())));
+        // One that was kept in a file has the end of its line.
+        self.session = Some(Arc::new(Session::with_token(token.into().trim().to_string())));
         self
     }
 

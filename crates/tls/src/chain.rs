@@ -28,8 +28,27 @@ pub(crate) fn refusal_as_client(
     chain: &Chain,
     authorities: &Arc<RootCertStore>,
 ) -> Option<rustls::Error> {
+    refusal_at(chain, authorities, UnixTime::now())
+}
+
+fn refusal_at(
+    chain: &Chain,
+    authorities: &Arc<RootCertStore>,
+    time: UnixTime,
+) -> Option<rustls::Error> {
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider());
-    verifier.build().ok()?.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).err()
+    verifier.build().ok()?.verify_client_cert(&chain[0], &chain[1..], time).err()
+}
+
+/// Returns when a chain ends: with its first certificate, or with one between that it needs.
+pub(crate) fn end_of_chain(chain: &Chain, authorities: &Arc<RootCertStore>) -> Option<SystemTime> {
+    let is_refused = |time: SystemTime| {
+        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        refusal_at(chain, authorities, UnixTime::since_unix_epoch(since)).is_some()
+    };
+    let is_needed =
+        |end: &SystemTime| !is_refused(*end) && is_refused(*end + Duration::from_secs(1));
+    chain[1..].iter().filter_map(end_of).filter(is_needed).chain(end_of(&chain[0])).min()
 }
 
 /// The same for a node, which is a server and a client.

@@ -11,9 +11,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::chain::{end_of, provider, refusal_as_client};
+use crate::chain::{end_of_chain, provider, refusal_as_client};
 use crate::pem::{certificates, files};
-use crate::{Error, HTTP2, Pem, Role, changed, client_name};
+use crate::{Error, HTTP2, Pem, Role, Stamp, changed, client_name};
 
 /// The files of a client's folder. Each use reads them again if they have changed.
 pub struct ClientCerts {
@@ -22,8 +22,8 @@ pub struct ClientCerts {
 }
 
 struct Current {
-    /// When the files last changed.
-    changed: Option<[SystemTime; 3]>,
+    /// The state of the files before they were read.
+    changed: Option<[Stamp; 3]>,
     config: Arc<ClientConfig>,
     name: Option<String>,
     ends: Option<SystemTime>,
@@ -100,7 +100,6 @@ impl Current {
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(certificates(&authority_path, &pem.authority)?);
         let own = certificates(&certificate_path, &pem.certificate)?;
-        let (name, ends) = (client_name(Some(&own)), end_of(&own[0]));
         let key = PrivateKeyDer::from_pem_slice(&pem.key);
         let key = key.map_err(|error| Error::new(&key_path, error))?;
         let wrong = |error: rustls::Error| match error.to_string() {
@@ -114,6 +113,7 @@ impl Current {
         // A program may have chosen its cryptography.
         let provider = CryptoProvider::get_default().cloned().unwrap_or_else(provider);
         let authorities = Arc::new(authorities);
+        let (name, ends) = (client_name(Some(&own)), end_of_chain(&own, &authorities));
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(wrong)?

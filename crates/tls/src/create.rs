@@ -100,11 +100,26 @@ fn create(
     params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate().map_err(wrong)?;
     let certificate = params.signed_by(&key, &authority).map_err(wrong)?;
+    if !certificate_of(authority.key(), &trusted)
+        .is_some_and(|it| names_issuer(certificate.der(), &it))
+    {
+        let what = "its name has a form that Holm cannot sign with, such as a part that occurs \
+                    twice: make the certificate with the tools of that authority, or with openssl";
+        return Err(Error::new(&folder.join("ca.crt"), what));
+    }
     fs::create_dir_all(out).map_err(|error| Error::new(out, error))?;
     write(out, file, &certificate.pem(), &key)?;
     match copy.exists() {
         true => Ok(()),
         false => write_new(&copy, &trusted, 0o644),
+    }
+}
+
+/// Returns true if a certificate has the name of its authority, byte for byte.
+fn names_issuer(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
+    match (parse_x509_certificate(certificate), parse_x509_certificate(authority)) {
+        (Ok((_, own)), Ok((_, above))) => own.issuer().as_raw() == above.subject().as_raw(),
+        _ => false,
     }
 }
 

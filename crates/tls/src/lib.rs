@@ -26,6 +26,7 @@ pub mod password;
 mod pem;
 mod refusals;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -34,12 +35,14 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::AttributeTypeAndValue;
 
-use crate::chain::{end_of, end_of_authority, provider, refusal_as_node, start_of};
+use crate::chain::{end_of, end_of_authority, end_of_chain, provider, refusal_as_node, start_of};
 use crate::pem::{certificates, files};
 
 pub use client::ClientCerts;
@@ -82,8 +85,8 @@ pub struct NodeCerts {
 }
 
 struct Current {
-    /// When the files last changed.
-    changed: Option<[SystemTime; 3]>,
+    /// The state of the files before they were read.
+    changed: Option<[Stamp; 3]>,
     server: Arc<ServerConfig>,
     server_for_all: Arc<ServerConfig>,
     pages: Arc<ServerConfig>,
@@ -185,7 +188,8 @@ impl NodeCerts {
         self.current.load().ends
     }
 
-    /// Returns true if the node's own certificate has ended. Other ones may do so without harm.
+    /// Returns true if the node's own certificate has ended, or one that its chain needs. Other ones
+    /// may do so without harm.
     pub fn has_ended(&self) -> bool {
         self.current.load().own_end.is_some_and(|end| end <= SystemTime::now())
     }
@@ -241,6 +245,9 @@ impl Current {
                 .with_single_cert(own.clone(), key()?)
                 .map_err(wrong)?;
             config.alpn_protocols = vec![protocol.to_vec()];
+            // A resumed session shows no certificate, so one that has ended would go on for ever.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
             Ok(Arc::new(config))
         };
         let (server, server_for_all) = (serving(verifier, HTTP2)?, serving(optional, HTTP2)?);
@@ -248,7 +255,7 @@ impl Current {
         // One of the chain that has ended without harm is not needed.
         let is_needed = |end: &SystemTime| refusal.is_some() || *end > SystemTime::now();
         let between = own[1..].iter().filter_map(end_of).filter(is_needed);
-        let (own_start, own_end) = (start_of(&own[0]), end_of(&own[0]));
+        let (own_start, own_end) = (start_of(&own[0]), end_of_chain(&own, &authorities));
         let ends = between.chain(own_end).chain(end_of_authority(&own, &all)).min();
         let ends = ends.unwrap_or(SystemTime::UNIX_EPOCH);
         let client = ClientConfig::builder_with_provider(provider)
@@ -275,9 +282,16 @@ impl Current {
     }
 }
 
-fn changed(folder: &Path, role: Role) -> Option<[SystemTime; 3]> {
+/// What tells a file from the one that it has replaced. The time of its content alone does not:
+/// some archives and stores of packages give all files the same.
+type Stamp = (u64, u64, [i64; 4]);
+
+fn changed(folder: &Path, role: Role) -> Option<[Stamp; 3]> {
     let [a, b, c] = files(folder, role);
-    let changed = |path: PathBuf| path.metadata().and_then(|file| file.modified()).ok();
+    let changed = |path: PathBuf| {
+        let it = path.metadata().ok()?;
+        Some((it.ino(), it.len(), [it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec()]))
+    };
     Some([changed(a)?, changed(b)?, changed(c)?])
 }
 
@@ -306,7 +320,18 @@ fn client_names(chain: Option<&[CertificateDer<'_>]>) -> Option<Vec<Option<Strin
     }
     let (_, certificate) = parse_x509_certificate(chain?.first()?).ok()?;
     let names = certificate.subject().iter_common_name();
-    Some(names.map(|name| name.as_str().ok().map(String::from)).collect())
+    Some(names.map(text_of).collect())
+}
+
+/// Returns a part of a name, also in the two older forms that OpenSSL may choose for it.
+fn text_of(part: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = part.as_slice();
+    match part.attr_value().tag() {
+        Tag::BmpString => String::from_utf16be(bytes).ok(),
+        // Everybody takes it for Latin-1.
+        Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        _ => part.as_str().ok().map(String::from),
+    }
 }
 
 /// Returns [`NODE_NAME`] in the type that TLS needs.
@@ -315,163 +340,4 @@ pub fn node_name() -> ServerName<'static> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn certificates_are_made_read_and_replaced_and_a_client_is_no_node() {
-        let folder = std::env::temp_dir().join(format!("holm-certs-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
-        assert!(create_node(&folder, &["a".into()]).unwrap_err().to_string().contains("cert ca"));
-        create_authority(&folder).unwrap();
-        assert!(create_authority(&folder).is_err(), "nothing is replaced");
-        for wrong in ["a,b", "10.0.0.1:4656", "[::1]", "a\r", ""] {
-            assert!(create_node(&folder, &[wrong.into()]).is_err(), "{wrong}");
-        }
-        let hosts = ["db1.example", "*.db_net.example", "10.0.0.1", "::1"];
-        create_node(&folder, &hosts.map(String::from)).unwrap();
-        create_client(&folder, "app").unwrap();
-        let certs = NodeCerts::open(&folder).unwrap();
-        assert!(!certs.refresh().unwrap());
-        let years = |years: u64| SystemTime::now() + Duration::from_secs(years * 365 * 86_400);
-        assert!(certs.ends() > years(50) && certs.ends() < years(100));
-        // While an authority is replaced, both count.
-        let old = std::fs::read(folder.join("ca.crt")).unwrap();
-        let other = folder.join("other");
-        create_authority(&other).unwrap();
-        let new = std::fs::read(other.join("ca.crt")).unwrap();
-        let refused = create_client_in(&other, &folder, "app").unwrap_err().to_string();
-        assert!(refused.contains("lacks the authority"), "{refused}");
-        std::fs::write(folder.join("ca.crt"), [new, old].concat()).unwrap();
-        assert_eq!(NodeCerts::open(&folder).unwrap().server().alpn_protocols, [HTTP2.to_vec()]);
-        certs.refresh().unwrap();
-        let chain = |role| {
-            let pem = Pem::read(&folder, role).unwrap();
-            CertificateDer::pem_slice_iter(&pem.certificate).collect::<Result<Vec<_>, _>>().unwrap()
-        };
-        assert!(is_node(Some(&chain(Role::Node))) && !is_node(Some(&chain(Role::Client))));
-        assert!(!is_node(None));
-        assert_eq!(client_name(Some(&chain(Role::Client))).as_deref(), Some("app"));
-        assert_eq!(client_name(Some(&chain(Role::Node))), None);
-        // A file that cannot be used changes nothing.
-        std::fs::copy(folder.join("client.crt"), folder.join("node.crt")).unwrap();
-        assert!(certs.refresh().unwrap_err().to_string().contains("is not the key of"));
-        std::fs::copy(folder.join("client.key"), folder.join("node.key")).unwrap();
-        assert!(certs.refresh().unwrap_err().to_string().contains("no certificate of a node"));
-        assert!(!certs.pem().certificate.is_empty());
-        std::fs::remove_dir_all(&folder).unwrap();
-    }
-
-    /// The API of etcd took `/CN=root/CN=app` for root, and etcd takes it for app.
-    #[test]
-    fn a_certificate_may_have_several_names() {
-        let mut params = rcgen::CertificateParams::default();
-        params.distinguished_name.push(rcgen::DnType::CommonName, "root");
-        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "app");
-        let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let chain = [made.der().clone()];
-        let names = [client_name, last_client_name].map(|name| name(Some(&chain)).unwrap());
-        assert_eq!(names, ["root", "app"]);
-    }
-
-    #[test]
-    fn the_loss_of_all_authorities_is_noticed_and_an_empty_file_named() {
-        let folder = std::env::temp_dir().join(format!("holm-strange-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
-        let [node, new] = ["node", "new"].map(|name| folder.join(name));
-        for folder in [&node, &new] {
-            create_authority(folder).unwrap();
-            create_node(folder, &["a".into()]).unwrap();
-        }
-        let certs = NodeCerts::open(&node).unwrap();
-        assert!(certs.refusal().is_none());
-        for (from, to) in files(&new, Role::Node).iter().zip(files(&node, Role::Node)) {
-            std::fs::copy(from, &to).unwrap();
-            std::fs::File::open(to).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        }
-        assert!(certs.refresh().unwrap() && certs.has_only_new_authorities());
-        create_client(&new, "app").unwrap();
-        std::fs::write(new.join("client.key"), "").unwrap();
-        assert!(Pem::read(&new, Role::Client).is_err_and(|it| it.path.ends_with("client.key")));
-        std::fs::remove_dir_all(&folder).unwrap();
-    }
-
-    /// Writes the files of a node whose certificate begins in a year, under an authority that ends
-    /// in another.
-    fn with_years(name: &str, begins: i32, authority_ends: i32) -> PathBuf {
-        let folder = std::env::temp_dir().join(format!("holm-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
-        let mut params = rcgen::CertificateParams::default();
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        params.not_after = rcgen::date_time_ymd(authority_ends, 1, 1);
-        let [key, own_key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
-        let authority = params.self_signed(&key).unwrap();
-        let mut own = rcgen::CertificateParams::new([NODE_NAME.to_string()]).unwrap();
-        own.not_before = rcgen::date_time_ymd(begins, 1, 1);
-        let own = own.signed_by(&own_key, &rcgen::Issuer::new(params, key)).unwrap();
-        std::fs::create_dir(&folder).unwrap();
-        let texts = [authority.pem(), own.pem(), own_key.serialize_pem()];
-        for (path, text) in files(&folder, Role::Node).iter().zip(texts) {
-            std::fs::write(path, text).unwrap();
-        }
-        folder
-    }
-
-    /// The warning went away at the first step of replacing the authority.
-    #[test]
-    fn a_new_authority_does_not_hide_the_end_of_the_one_that_has_signed() {
-        let folder = with_years("hidden", 2000, 2001);
-        let ends = NodeCerts::open(&folder).unwrap().ends();
-        create_authority(&folder.join("new")).unwrap();
-        let both = ["ca.crt", "new/ca.crt"].map(|it| std::fs::read(folder.join(it)).unwrap());
-        std::fs::write(folder.join("ca.crt"), both.concat()).unwrap();
-        assert_eq!(NodeCerts::open(&folder).unwrap().ends(), ends);
-        std::fs::remove_dir_all(&folder).unwrap();
-    }
-
-    #[test]
-    fn a_certificate_that_has_not_begun_is_warned_of() {
-        let folder = with_years("early", 3000, 4000);
-        assert!(NodeCerts::open(&folder).unwrap().warning().unwrap().contains("not valid yet"));
-        std::fs::remove_dir_all(&folder).unwrap();
-    }
-
-    #[test]
-    fn an_authority_is_replaced_in_the_right_order_only() {
-        let folder = std::env::temp_dir().join(format!("holm-authority-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
-        let [node, new, made] = ["node", "new", "made"].map(|name| folder.join(name));
-        create_authority(&node).unwrap();
-        create_node(&node, &["a".into()]).unwrap();
-        let certs = NodeCerts::open(&node).unwrap();
-        // Its key is kept elsewhere, and no other one takes its place.
-        std::fs::remove_file(node.join("ca.key")).unwrap();
-        assert!(create_client(&node, "app").unwrap_err().to_string().contains("bring the key"));
-        assert!(create_authority(&node).is_err() && !node.join("ca.key").exists());
-        create_authority(&new).unwrap();
-        std::fs::copy(new.join("ca.key"), node.join("ca.key")).unwrap();
-        assert!(create_client(&node, "app").unwrap_err().to_string().contains("another authority"));
-        // As an editor and `cat` leave them.
-        let read = |folder: &Path| std::fs::read_to_string(folder.join("ca.crt")).unwrap();
-        let both = format!("\u{feff}{}{}", read(&node).trim_end(), read(&new));
-        std::fs::write(new.join("ca.crt"), &both).unwrap();
-        create_node_in(&made, &new, &["a".into()]).unwrap();
-        // The time of a change may be that of the file before.
-        let replace = |name: &str, from: &Path| {
-            std::fs::copy(from.join(name), node.join(name)).unwrap();
-            let file = std::fs::File::open(node.join(name)).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        };
-        replace("node.crt", &made);
-        replace("node.key", &made);
-        assert!(certs.refresh().unwrap_err().to_string().contains("does not accept it"));
-        assert!(certs.warning().unwrap().contains("in use until the next start"));
-        replace("ca.crt", &new);
-        assert!(certs.refresh().unwrap() && !certs.has_only_new_authorities());
-        assert_eq!(certs.warning(), None);
-        assert_eq!(CertificateDer::pem_slice_iter(&certs.pem().authority).count(), 2);
-        std::fs::remove_dir_all(&folder).unwrap();
-    }
-}
+mod tests;

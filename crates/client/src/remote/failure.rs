@@ -185,8 +185,15 @@ fn hint(what: &str) -> &'static str {
             "sign certificates with RSA (PKCS #1), Ed25519, or P-256 or P-384 without SHA-512"
         }
         () if has("HTTP/2 was not negotiated") => "a proxy that ends TLS has to offer `h2` by ALPN",
+        () if has("CaUsedAsEndEntity") => {
+            "the server's certificate is that of an authority: make it with `CA:FALSE`"
+        }
+        () if has("NameConstraintViolation") => {
+            "the server's authority may not sign all of its names, `node.holm.internal` among them"
+        }
         () if has("invalid peer certificate") => {
-            "`ca.crt` here is not that of the server's authority"
+            "`ca.crt` here is not that of the server's authority, or the server's `node.crt` lacks \
+             the certificates in between"
         }
         () if has("handshake timeout") => {
             "it takes connections and does not answer: is it suspended, or the network very slow?"

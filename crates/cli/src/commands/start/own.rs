@@ -120,7 +120,7 @@ const TOKEN_LOOK_EVERY: Duration = Duration::from_secs(60);
 async fn watch_token(calls: LocalCalls) {
     static LOGGED: Once = Once::new();
     let token = variable("HOLM_TOKEN");
-    let Some(end) = token.and_then(|it| server::end_of_token(it.to_str()?)) else { return };
+    let Some(end) = token.and_then(|it| server::end_of_token(it.to_str()?.trim())) else { return };
     loop {
         let warning = token_warning(end.duration_since(SystemTime::now()).unwrap_or_default());
         if let Some(what) = &warning {
