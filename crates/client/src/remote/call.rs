@@ -172,7 +172,7 @@ impl Remote {
         if let (Meaning::Elsewhere(..), Some((_, better))) =
             (&failed, status.message().rsplit_once(THROUGH))
         {
-            self.hear_of_leader(better);
+            self.hear_of_detour(better);
         }
         failed
     }
@@ -217,6 +217,10 @@ impl Remote {
                 };
                 // The request itself was not sent yet, whatever the greeting failed with.
                 let met = match met {
+                    // A server's own client does not spend seconds on a better message.
+                    Err(Meaning::Silent(error)) if self.options.local.is_some() => {
+                        Err(Meaning::Unsent(pending.progress.unanswered(error)))
+                    }
                     Err(Meaning::Silent(error)) => {
                         let silence = Box::pin(silence(error, pending.began.elapsed()));
                         Err(Meaning::Unsent(pending.progress.unanswered(silence.await)))

@@ -180,6 +180,12 @@ impl Nodes {
         }
     }
 
+    /// The same, wherever they go now.
+    pub(crate) fn turn_to_detour(&self, node: Arc<Node>) {
+        let mut state = self.state_mut();
+        state.in_use = state.learn(node);
+    }
+
     /// Records that a server has kept a call waiting in vain, which counts as time for an election.
     pub(crate) fn note_wait(&self, since: Instant) {
         self.state_mut().fail(since, Instant::now());

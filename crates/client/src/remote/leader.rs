@@ -15,8 +15,8 @@
 //! of a node that does not reach a leader ([`protocol::THROUGH`]).
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use protocol::v1;
@@ -29,12 +29,17 @@ use super::nodes::Node;
 /// Time after which an unreachable address is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
+/// The same for the address in a refusal, without which calls may get nowhere.
+const DETOUR_RETRY_AFTER: Duration = Duration::from_secs(2);
+
 /// What an answer has told of the node that gave it in truth.
 pub(super) enum Heard {
     /// The address of the one that leads the database.
     Leader(String),
     /// One that leads a shard.
     Shard(v1::LedShard),
+    /// The address of one that may reach a leader which the server in use does not.
+    Detour(String),
 }
 
 /// Tries the leader addresses that answers contain, for as long as the database is open.
@@ -43,13 +48,17 @@ pub(super) async fn follow(remote: Weak<Remote>, mut heard: mpsc::Receiver<Heard
     while let Some(heard) = heard.recv().await {
         unreachable.retain(|_, since| since.elapsed() < RETRY_AFTER);
         let address = match &heard {
-            Heard::Leader(address) | Heard::Shard(v1::LedShard { leader: address, .. }) => address,
+            Heard::Leader(address) | Heard::Detour(address) => address.clone(),
+            Heard::Shard(shard) => shard.leader.clone(),
         };
-        let (address, was_tried) = (address.clone(), unreachable.contains_key(address));
+        let pause =
+            if matches!(heard, Heard::Detour(_)) { DETOUR_RETRY_AFTER } else { RETRY_AFTER };
+        let was_tried = unreachable.get(&address).is_some_and(|since| since.elapsed() < pause);
         let Some(remote) = remote.upgrade().filter(|_| !was_tried) else { continue };
         let is_reached = match heard {
             Heard::Leader(address) => remote.turn_to_leader(&address).await,
             Heard::Shard(shard) => remote.meet_leader_of(shard).await,
+            Heard::Detour(address) => remote.take_detour(&address).await,
         };
         if !is_reached {
             tracing::debug!(address, "a leader is asked through another node");
@@ -63,6 +72,11 @@ impl Remote {
     pub(super) fn hear_of_leader(&self, address: &str) {
         // If the channel is full, an address is being tried already, which is enough.
         let _ = self.leaders.try_send(Heard::Leader(address.to_string()));
+    }
+
+    /// The same for the address in a refusal.
+    pub(super) fn hear_of_detour(&self, address: &str) {
+        let _ = self.leaders.try_send(Heard::Detour(address.to_string()));
     }
 
     /// Takes what answers tell of shards.
@@ -80,19 +94,26 @@ impl Remote {
     /// Sends calls about a shard to its leader from now on; returns false if that cannot be
     /// reached.
     async fn meet_leader_of(&self, shard: v1::LedShard) -> bool {
-        let known = self.nodes.at(&shard.leader);
-        let known = known.map_or_else(|| Node::new(&shard.leader, &self.options), Ok);
-        let Ok(node) = known else { return false };
-        if node.failed_within(RETRY_AFTER) {
-            return false;
-        }
+        let Some(node) = self.reach(&shard.leader, RETRY_AFTER).await else { return false };
+        self.nodes.add(&node);
+        self.shards.learn(shard, node);
+        true
+    }
+
+    /// Sends calls to an address from now on, wherever they have gone meanwhile: the refused ones
+    /// try the next server, which may be cut off, too. Returns false if it cannot be reached.
+    async fn take_detour(&self, address: &str) -> bool {
+        let node = self.reach(address, DETOUR_RETRY_AFTER).await;
+        node.map(|node| self.nodes.turn_to_detour(node)).is_some()
+    }
+
+    /// Returns the server at an address if it responds, unless it has failed within `pause`.
+    async fn reach(&self, address: &str, pause: Duration) -> Option<Arc<Node>> {
+        let node = self.nodes.at(address).or_else(|| Node::new(address, &self.options).ok());
+        let node = node.filter(|node| !node.failed_within(pause))?;
         let is_met = node.is_known.load(Ordering::Acquire)
             || self.meet(&node, self.options.connect_timeout).await.is_ok();
-        if is_met {
-            self.nodes.add(&node);
-            self.shards.learn(shard, node);
-        }
-        is_met
+        is_met.then_some(node)
     }
 
     /// Sends calls to the leader's address from now on; returns false if it cannot be reached.

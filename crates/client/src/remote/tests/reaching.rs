@@ -255,6 +255,41 @@ async fn a_client_with_one_address_goes_to_the_node_that_a_refusal_names() {
     assert_eq!(asked.await.unwrap(), other);
 }
 
+/// The client gave that node up if other calls had turned to a further server during its greeting,
+/// and for a minute if it had failed once.
+#[tokio::test]
+async fn the_node_that_a_refusal_names_is_taken_whatever_other_calls_have_met() {
+    let (_first, remote) = serve(Options::new()).await;
+    let other = start(ServerOptions::new(), 7).await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let [other, silent] = [other.address(), silent.local_addr().unwrap()].map(|it| it.to_string());
+    let kind = v1::error::Kind::NotLeader(v1::NotLeader::default());
+    let what = format!("no answer{}{other}", protocol::THROUGH);
+    let refusal = protocol::error::status(Code::Unavailable, what, kind);
+    let turns_to_other = async || {
+        let first = remote.nodes.in_use();
+        remote.failed_at(&first, &refusal);
+        // The greeting begins.
+        tokio::task::yield_now().await;
+        remote.nodes.turn_to(Whom::Leader(silent.clone()), &first);
+        let turned = async {
+            while remote.nodes.in_use().address != other {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), turned).await.is_ok()
+    };
+    assert!(turns_to_other().await);
+
+    let failed = remote.nodes.in_use();
+    failed.has_failed();
+    remote.nodes.turn_to(Whom::Next, &failed);
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(3)).await;
+    tokio::time::resume();
+    assert!(turns_to_other().await);
+}
+
 /// The connection stayed in its handshake for good, also when the server was back.
 #[tokio::test(start_paused = true)]
 async fn a_handshake_that_is_not_answered_ends() {
