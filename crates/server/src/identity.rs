@@ -259,12 +259,18 @@ impl Users {
         audit(caller, operation, access, may)
     }
 
-    /// Returns whether a caller may create a keyspace that is missing.
+    /// Returns true if a caller may write all of a keyspace, and so create it.
+    pub(crate) fn may_write_all(&self, caller: &Caller, keyspace: &str) -> bool {
+        self.table.load().may_all(caller, Right::Write, keyspace).is_ok()
+    }
+
+    /// Fails, and logs that, unless a caller may create a keyspace that is missing.
     ///
     /// # Errors
     /// `Denied`.
     pub(crate) fn may_create(&self, caller: &Caller, keyspace: &str) -> holm::Result<()> {
         self.table.load().may_all(caller, Right::Write, keyspace).map_err(|what| {
+            log_refusal(caller, Operation::OpenKeyspace.name(), Code::PermissionDenied);
             let first = "another user has to create it (`holm keyspaces create`), because";
             Error::Denied(format!("there is no keyspace {keyspace} yet: {first} {what}"))
         })
@@ -294,13 +300,14 @@ impl Users {
         Some(Caller::User { name: user.into(), until_ms: Some(until_ms), secret })
     }
 
-    /// Fails unless the caller may administer.
+    /// Fails unless the caller may administer, which the console needs.
     ///
     /// # Errors
     /// `PermissionDenied`, `Unauthenticated`.
     pub(crate) fn may_administer(&self, caller: &Caller) -> Result<(), Status> {
         // One of the requests that need it.
-        self.table.load().may(caller, &TransactionsRequest::default())
+        let may = self.table.load().may(caller, &TransactionsRequest::default());
+        may.inspect_err(|refusal| log_refusal(caller, "console", refusal.code()))
     }
 
     /// Returns true if a known caller could make a request.
@@ -395,11 +402,15 @@ fn audit(
         matches!(operation, Operation::Relay | Operation::Watch) && matches!(caller, Caller::Node);
     let (user, operation) = (caller.name(), operation.name());
     if let Err(refusal) = &may {
-        tracing::warn!(event = "audit", user, operation, code = ?refusal.code());
+        log_refusal(&caller, operation, refusal.code());
     } else if matches!(access, Access::Administer | Access::FirstUser) && !is_routine {
         tracing::info!(event = "audit", user, operation);
     }
     may.map(|()| caller)
+}
+
+fn log_refusal(caller: &Caller, operation: &str, code: Code) {
+    tracing::warn!(event = "audit", user = caller.name(), operation, ?code);
 }
 
 /// Returns the beginning of a name that a caller has given, for the log: it may be that of no user.

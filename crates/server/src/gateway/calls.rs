@@ -208,12 +208,14 @@ impl Database for Gateway {
         let (head, asked) = self.enter(Operation::OpenKeyspace, request)?;
         if asked.create
             && self.host.users.are_there()
-            && let Err(refusal) = self.host.users.may_create(&head.caller, &asked.name)
+            && !self.host.users.may_write_all(&head.caller, &asked.name)
             && let Err(failure) = self.keyspace(&asked.name).await
         {
             // Without a leader it is not known whether there is one, and the client tries again.
-            let is_missing = failure.code() == tonic::Code::NotFound;
-            return Err(if is_missing { to_status(&refusal) } else { failure });
+            if failure.code() != tonic::Code::NotFound {
+                return Err(failure);
+            }
+            self.host.users.may_create(&head.caller, &asked.name).map_err(|it| to_status(&it))?;
         }
         self.ask_first(&head, asked).await
     }
