@@ -336,6 +336,10 @@ fn compact_next(shared: &Shared, engine: &Engine, is_over: &AtomicBool) -> bool 
             let what = error.to_string();
             let what = storage::without_advice(&what);
             tracing::warn!(event = "not_compacted", error = what, "tables could not be compacted");
+            // Damage and a full disk are told in their own ways.
+            if matches!(error, storage::Error::Io { .. }) {
+                shared.mailbox.put(Event::Uncompacted(what.to_string()));
+            }
             engine.mark_damaged(&error);
             shared.look_for_damage(&error);
             false

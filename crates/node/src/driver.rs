@@ -370,6 +370,7 @@ impl Driver {
             }
             Event::Damaged(what) => self.troubles.add_damage(what, now),
             Event::Doubted(what) => self.troubles.doubt = what,
+            Event::Uncompacted(what) => self.troubles.add_retried(&what, now),
             Event::Unfit(what) => self.troubles.add_unfit(what, now),
             Event::HandOver { groups } => {
                 let mut actions = Vec::new();

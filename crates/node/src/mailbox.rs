@@ -50,6 +50,8 @@ pub(crate) enum Event {
     Doubted(Option<String>),
     /// Something has failed that clients notice while this node leads.
     Unfit(String),
+    /// The disk has refused a compaction, which is tried again.
+    Uncompacted(String),
     /// A question about the replicas.
     Look(Box<dyn FnOnce(&mut cluster::Node) + Send>),
     /// The log was written, or could not be.

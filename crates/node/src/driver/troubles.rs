@@ -49,6 +49,11 @@ impl Troubles {
         tracing::warn!(event = "disk_trouble", what, left_out, "it is tried again");
     }
 
+    /// Records a failure that was logged elsewhere. If it repeats, all nodes are told.
+    pub(super) fn add_retried(&mut self, what: &str, now: Ticks) {
+        self.complaints.add_retried(what, now);
+    }
+
     /// Has other nodes lead for a while.
     pub(super) fn add_unfit(&mut self, what: String, now: Ticks) {
         if self.complaints.add_unfit(what.clone(), now) {
