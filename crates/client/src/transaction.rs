@@ -232,8 +232,9 @@ impl Transaction {
     /// waits, or if a leader changes. Its commit then conflicts if others have written those keys.
     ///
     /// # Errors
-    /// `Deadlock` and `Conflict`, after which the transaction can only be rolled back; `ReadOnly`,
-    /// `TooLarge`, `Finished`.
+    /// `Deadlock` and `Conflict`, after which the transaction can only be rolled back, as after
+    /// every other error that a server or the network has caused; `ReadOnly`, `TooLarge`,
+    /// `Finished`.
     pub async fn get_for_update(
         &mut self,
         keyspace: &Keyspace,

@@ -54,6 +54,23 @@ pub(crate) enum Core {
     Remote(Box<remote::watch::Watch>),
 }
 
+/// A wait for a change in this process. One that is given up moves the position past the commits
+/// outside the range, as a server does every few seconds.
+#[cfg(feature = "embedded")]
+struct Wait<'w> {
+    watch: &'w mut holm::Watch,
+    has_ended: bool,
+}
+
+#[cfg(feature = "embedded")]
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.watch.skip_quiet();
+        }
+    }
+}
+
 impl Watch {
     pub(crate) fn new(core: Core) -> Watch {
         let (sender, stopped) = channel(false);
@@ -75,7 +92,12 @@ impl Watch {
         let next = async {
             match &mut self.core {
                 #[cfg(feature = "embedded")]
-                Core::Embedded(watch) => std::future::poll_fn(|cx| watch.poll_change(cx)).await,
+                Core::Embedded(watch) => {
+                    let mut wait = Wait { watch, has_ended: false };
+                    let next = std::future::poll_fn(|cx| wait.watch.poll_change(cx)).await;
+                    wait.has_ended = true;
+                    next
+                }
                 #[cfg(feature = "remote")]
                 Core::Remote(watch) => watch.next_change().await,
             }

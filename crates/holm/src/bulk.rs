@@ -47,8 +47,8 @@ impl BulkLoad {
     /// Adds a row. Keys must be in ascending order, without duplicates.
     ///
     /// # Errors
-    /// `Invalid` if the key is not after the last one, or the keyspace is hashed, `TooLarge`: the
-    /// row was not added. After a disk error the load can only be dropped.
+    /// `Invalid` if the key is not after the last one, or the keyspace is hashed, `TooLarge`,
+    /// `ReadOnly`: the row was not added. After a disk error the load can only be dropped.
     pub fn add(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let (key, value) = (key.as_ref(), value.as_ref());
         self.check_whole()?;
@@ -71,6 +71,8 @@ impl BulkLoad {
         }
         self.db.inner().check_is_own(&self.keyspace)?;
         let shard = &self.db.inner().shard;
+        // Its tables would pile up in memory.
+        shard.engine().check_writable()?;
         let all = || self.keyspace.id.range(&KeyRange::all());
         if self.writer.rows() == 0 && shard.engine().has_in_memory(&all()) {
             // Without the manifest, a repair only knows that a load is newer than the last flush

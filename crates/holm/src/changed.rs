@@ -31,6 +31,8 @@ pub struct ChangedRows<'s> {
     page: VecDeque<ChangedRow>,
     /// The iterator has returned an error, and ends with it.
     has_failed: bool,
+    /// Whether the keyspace can be read here.
+    checked: Result<()>,
 }
 
 impl Snapshot {
@@ -118,7 +120,8 @@ impl Snapshot {
         };
         let ranges = keyspace.id.ranges(range).map(part).filter(|part| !part.is_empty());
         let (ranges, page) = (ranges.collect(), VecDeque::new());
-        ChangedRows { now: self, before: None, since, ranges, page, has_failed: false }
+        let checked = self.check_is_no_other(keyspace);
+        ChangedRows { now: self, before: None, since, ranges, page, has_failed: false, checked }
     }
 }
 
@@ -152,6 +155,7 @@ impl ChangedRows<'_> {
     /// As [`ChangedRows::next_page`].
     #[doc(hidden)]
     pub fn next_piece(&mut self) -> Result<Vec<ChangedRow>> {
+        self.checked.clone()?;
         self.before.map_or(Ok(()), Snapshot::check_is_in_no_gap)?;
         let (mut page, mut bytes, mut left) = (Vec::new(), 0, KEYS_AT_ONCE);
         while bytes < PAGE_BYTES

@@ -215,14 +215,17 @@ impl Db {
     }
 
     fn view(&self, core: ReadSnapshot) -> Snapshot {
-        Snapshot { core, keys: self.inner.shard.log().keys().cloned() }
+        let (keys, db) =
+            (self.inner.shard.log().keys().cloned(), Arc::downgrade(&self.inner.inner));
+        Snapshot { core, keys, opening: self.inner.opening, db }
     }
 
     /// Returns a key's newest value.
     ///
     /// # Errors
-    /// Disk errors, if a table must be read: `Damaged` names the file.
+    /// As [`Snapshot::get`].
     pub fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        self.inner.check_is_no_other(keyspace)?;
         self.inner.end_lifetimes();
         let snapshot = self.inner.shard.snapshot();
         with_engine_key(keyspace, key.as_ref(), |key| snapshot.get(key))
@@ -279,6 +282,7 @@ impl Db {
         from: WatchFrom,
         room: Room,
     ) -> Result<Watch> {
+        self.inner.check_is_no_other(keyspace)?;
         let after = match from {
             WatchFrom::Now => None,
             WatchFrom::After(ts) => Some(ts),
@@ -356,6 +360,14 @@ impl Db {
     /// old directory. To use the data at the path, close the database and open the path again.
     pub fn is_in_place(&self) -> bool {
         self.inner.shard.engine().is_in_place()
+    }
+
+    /// Returns whether the reserve of the disk is given up, and how many commits the log has
+    /// refused while it was not.
+    #[doc(hidden)]
+    pub fn lack_of_space(&self) -> (bool, u64) {
+        let engine = self.inner.shard.engine();
+        (engine.is_short_of_space(), engine.refused_for_space())
     }
 
     /// Returns the database's id, which is random and never changes.

@@ -14,7 +14,7 @@ use crate::db::Inner;
 /// A keyspace of an open database. Cheap to clone.
 ///
 /// It stands for a number in that database, so each database needs its own. Where the number is
-/// that of another keyspace, writes are refused, and reads return the rows of that one.
+/// that of another keyspace, reads and writes are refused with `Invalid`.
 #[derive(Clone)]
 pub struct Keyspace {
     pub(crate) id: KeyspaceId,
@@ -61,16 +61,25 @@ impl Inner {
     /// Refuses a keyspace of another database, unless its number has the same name here.
     #[inline]
     pub(crate) fn check_is_own(&self, keyspace: &Keyspace) -> Result<()> {
+        if self.has_opened(keyspace) { Ok(()) } else { self.check_name(keyspace, false) }
+    }
+
+    /// The same for a read. A number that no keyspace has here is read as empty, as in a checkpoint
+    /// from before the keyspace.
+    #[inline]
+    pub(crate) fn check_is_no_other(&self, keyspace: &Keyspace) -> Result<()> {
+        if self.has_opened(keyspace) { Ok(()) } else { self.check_name(keyspace, true) }
+    }
+
+    #[inline]
+    fn has_opened(&self, keyspace: &Keyspace) -> bool {
         // The shards of a cluster share their keyspaces.
-        match keyspace.opening == self.opening || keyspace.opening == 0 || !self.owns_engine {
-            true => Ok(()),
-            false => self.check_name(keyspace),
-        }
+        keyspace.opening == self.opening || keyspace.opening == 0 || !self.owns_engine
     }
 
     #[cold]
-    fn check_name(&self, keyspace: &Keyspace) -> Result<()> {
-        if self.names().name_of(keyspace.id) == Some(&keyspace.name) {
+    fn check_name(&self, keyspace: &Keyspace, may_be_unknown: bool) -> Result<()> {
+        if self.names().name_of(keyspace.id).map_or(may_be_unknown, |it| *it == keyspace.name) {
             return Ok(());
         }
         Err(Error::Invalid(format!(

@@ -186,6 +186,8 @@ impl Transaction {
         let key = key.as_ref();
         parts::check_key(key)?;
         let Some(value) = self.get(keyspace, key)? else { return Ok(false) };
+        // The keyspace of lifetimes may have to be created, in a commit of its own.
+        self.core.check_writable()?;
         let rows = Db::of_open(self.db.clone()).lifetimes()?;
         // A part of its rows would be a lifetime that never ends.
         let before = self.core.savepoint();
@@ -260,6 +262,7 @@ impl Db {
     /// # Errors
     /// As [`Db::get`].
     pub fn lifetime(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        self.inner().check_is_no_other(keyspace)?;
         let Some(rows) = self.inner().lifetimes_if_any() else { return Ok(None) };
         let (snapshot, key) = (self.snapshot().core, keyspace.key(key.as_ref()));
         let until = snapshot.get_versioned(&by_key(&rows, &key))?;

@@ -2,15 +2,17 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
+use std::sync::Weak;
 
 use base::buckets::prefix_len;
 use base::key::PREFIX_BYTES;
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
-use transaction::{Direction, ReadSnapshot, Result, Row};
+use transaction::{Direction, Error, ReadSnapshot, Result, Row};
 
 use crate::buckets::Merged;
+use crate::db::Inner;
 use crate::keyspace::Keyspace;
 
 /// A read-only view of the database at one timestamp. It never waits, never blocks others and never
@@ -19,6 +21,9 @@ pub struct Snapshot {
     pub(crate) core: ReadSnapshot,
     /// The engine's keys that the database has, if it is one shard of several.
     pub(crate) keys: Option<KeyRange>,
+    /// The opening of the database, whose keyspaces need no check, and who checks the others.
+    pub(crate) opening: u64,
+    pub(crate) db: Weak<Inner>,
 }
 
 impl Snapshot {
@@ -27,11 +32,21 @@ impl Snapshot {
         self.core.read_ts()
     }
 
+    #[inline]
+    pub(crate) fn check_is_no_other(&self, keyspace: &Keyspace) -> Result<()> {
+        if keyspace.opening == self.opening {
+            return Ok(());
+        }
+        self.db.upgrade().map_or(Ok(()), |db| db.check_is_no_other(keyspace))
+    }
+
     /// Returns a key's value.
     ///
     /// # Errors
-    /// Disk errors, if a table must be read: `Damaged` names the file.
+    /// Disk errors, if a table must be read: `Damaged` names the file. `Invalid` for a keyspace of
+    /// another database.
     pub fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        self.check_is_no_other(keyspace)?;
         with_engine_key(keyspace, key.as_ref(), |key| self.core.get(key))
     }
 
@@ -44,6 +59,7 @@ impl Snapshot {
         keyspace: &Keyspace,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<(Timestamp, Bytes)>> {
+        self.check_is_no_other(keyspace)?;
         with_engine_key(keyspace, key.as_ref(), |key| self.core.get_versioned(key))
     }
 
@@ -55,7 +71,8 @@ impl Snapshot {
 
     /// Returns the rows of a range: `b"a"..b"b"`, `..`, or [`KeyRange::prefix`].
     pub fn scan(&self, keyspace: &Keyspace, range: impl Into<KeyRange>) -> Scan<'_> {
-        Scan::new(ScanSource::Snapshot(self), keyspace.id, range.into())
+        let refusal = self.check_is_no_other(keyspace).err();
+        Scan::new(ScanSource::Snapshot(self), keyspace.id, range.into(), refusal)
     }
 }
 
@@ -181,10 +198,17 @@ pub struct Scan<'t> {
     back: Option<Rows<'t>>,
     /// All remaining rows, if `next_back` was called on a limited scan.
     kept: Option<VecDeque<Row>>,
+    /// What is returned in place of the first row.
+    refusal: Option<Error>,
 }
 
 impl<'t> Scan<'t> {
-    pub(crate) fn new(source: ScanSource<'t>, keyspace: KeyspaceId, range: KeyRange) -> Scan<'t> {
+    pub(crate) fn new(
+        source: ScanSource<'t>,
+        keyspace: KeyspaceId,
+        range: KeyRange,
+        refusal: Option<Error>,
+    ) -> Scan<'t> {
         Scan {
             source,
             keyspace,
@@ -198,6 +222,7 @@ impl<'t> Scan<'t> {
             rows: None,
             back: None,
             kept: None,
+            refusal,
         }
     }
 
@@ -306,6 +331,9 @@ impl<'t> Scan<'t> {
     }
 
     fn start(&self, range: KeyRange, direction: Direction) -> Result<Rows<'t>> {
+        if let Some(refusal) = &self.refusal {
+            return Err(refusal.clone());
+        }
         if self.keyspace.buckets().is_some() {
             return self.start_in_buckets(range, direction);
         }

@@ -234,9 +234,10 @@ impl Transaction {
     /// Returns a key's value.
     ///
     /// # Errors
-    /// `TooLarge`, `Finished`.
+    /// `TooLarge`, `Finished`, and as [`Snapshot::get`](crate::Snapshot::get).
     pub fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
         self.check_early()?;
+        self.db.check_is_no_other(keyspace)?;
         self.core.get(keyspace.key(key.as_ref()))
     }
 
@@ -302,6 +303,7 @@ impl Transaction {
         keyspace: &Keyspace,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<Bytes>> {
+        self.db.check_is_no_other(keyspace)?;
         self.lock_engine_key(keyspace.key(key.as_ref()))
     }
 
@@ -325,6 +327,7 @@ impl Transaction {
     /// As there.
     #[doc(hidden)]
     pub fn lock_unread(&mut self, keyspace: &Keyspace, range: &KeyRange) -> Result<()> {
+        self.db.check_is_no_other(keyspace)?;
         self.core.lock_range(keyspace.id, range).map_err(|error| self.note_lost(error))
     }
 
@@ -339,6 +342,7 @@ impl Transaction {
         range: &KeyRange,
         cx: &mut Context<'_>,
     ) -> Poll<Result<()>> {
+        self.db.check_is_no_other(keyspace)?;
         self.core.poll_lock_range(keyspace.id, range, cx).map_err(|error| self.note_lost(error))
     }
 
@@ -366,6 +370,7 @@ impl Transaction {
         key: &[u8],
         cx: &mut Context<'_>,
     ) -> Poll<Result<()>> {
+        self.db.check_is_no_other(keyspace)?;
         let locked = self.core.poll_lock(&keyspace.key(key), cx);
         locked.map_err(|error| self.note_lost(error))
     }
@@ -442,7 +447,8 @@ impl Transaction {
     /// Returns the rows of a range: `b"a"..b"b"`, `..`, or [`KeyRange::prefix`]. Only the part of
     /// the range that was iterated over counts as read, once the scan is dropped: do not leak it.
     pub fn scan(&self, keyspace: &Keyspace, range: impl Into<KeyRange>) -> Scan<'_> {
-        Scan::new(ScanSource::Transaction(&self.core), keyspace.id, range.into())
+        let refusal = self.db.check_is_no_other(keyspace).err();
+        Scan::new(ScanSource::Transaction(&self.core), keyspace.id, range.into(), refusal)
     }
 
     /// Writes a value.

@@ -91,11 +91,17 @@ impl Watch {
         self.core.found_in_history()
     }
 
-    fn check_stopped(&self) -> Result<()> {
+    fn check_stopped(&mut self) -> Result<()> {
         match self.stopper.is_stopped.load(Ordering::Acquire) {
-            true => Err(Error::Stopped),
+            true => Err(self.stopped()),
             false => Ok(()),
         }
+    }
+
+    /// The position is usually stored next.
+    fn stopped(&mut self) -> Error {
+        self.skip_quiet();
+        Error::Stopped
     }
 
     /// Returns an iterator that waits for each change. It ends when the watch is stopped, and after
@@ -111,7 +117,7 @@ impl Watch {
     /// stopped.
     pub fn next_change(&mut self) -> Result<ChangeSet> {
         self.check_stopped()?;
-        self.core.next_change()?.ok_or(Error::Stopped)
+        self.core.next_change()?.ok_or_else(|| self.stopped())
     }
 
     /// As [`Watch::next_change`], but waits no longer than `limit`; `None` if there was no change.
@@ -129,6 +135,7 @@ impl Watch {
             let waited = self.clock.passed_ms().saturating_sub(begin_ms);
             let left = limit.saturating_sub(Duration::from_millis(waited));
             if left.is_zero() {
+                self.skip_quiet();
                 return Ok(None);
             }
             std::thread::park_timeout(left);
@@ -141,7 +148,7 @@ impl Watch {
     /// As [`Watch::next_change`].
     pub fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<ChangeSet>> {
         self.check_stopped()?;
-        self.core.poll_change(cx).map(|next| next?.ok_or(Error::Stopped))
+        self.core.poll_change(cx).map(|next| next?.ok_or_else(|| self.stopped()))
     }
 
     /// Returns the next transaction that changed the range, without waiting; `None` if there is
@@ -160,7 +167,8 @@ impl Watch {
     }
 
     /// Moves the position past commits that did not touch the range, and returns it. A later watch
-    /// of a quiet range then does not have to begin far in the past.
+    /// of a quiet range then does not have to begin far in the past. A wait that ends by its time
+    /// limit or by a stop does so, too.
     pub fn skip_quiet(&mut self) -> Timestamp {
         self.core.skip_quiet()
     }

@@ -39,6 +39,8 @@ pub(crate) struct DiskSpace {
     /// Free space that this process may use.
     pub(crate) free_bytes: u64,
     pub(crate) size_bytes: u64,
+    /// Files that can still be created; `None` if the volume has no fixed number.
+    pub(crate) free_files: Option<u64>,
 }
 
 /// Returns the space of the volume that a directory is on; `None` if the volume tells no size.
@@ -46,7 +48,11 @@ pub(crate) fn disk_space(directory: &Path) -> Option<DiskSpace> {
     let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0)?;
     let [free_bytes, size_bytes] =
         [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    Some(DiskSpace { free_bytes, size_bytes })
+    Some(DiskSpace {
+        free_bytes,
+        size_bytes,
+        free_files: (disk.f_files > 0).then_some(disk.f_favail),
+    })
 }
 
 /// Returns the limit on open files and sockets of the process.

@@ -9,8 +9,8 @@
 //! ```
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use base::key::ETCD_HOLD;
@@ -32,6 +32,15 @@ use crate::system::{self, DiskSpace};
 const FREE_BYTES_MIN: u64 = 256 << 20;
 const FREE_SHARE_MIN: u64 = 10;
 
+/// The same for the files that can be created: about those of a flush and a compaction.
+const FREE_FILES_MIN: u64 = 16;
+
+/// How long there is a warning after a commit has found the disk full.
+const FULL_FOR: Duration = Duration::from_secs(30);
+
+/// That warning.
+const REFUSING: &str = "commits find the disk full: free some space, or raise its quota";
+
 /// Days before the end of a certificate from which on there is a warning.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
 
@@ -51,6 +60,8 @@ pub(crate) struct Telemetry {
     /// Those with which the server is a client of itself.
     pub(crate) own_client: Option<ClientCerts>,
     pub(crate) serves_etcd: bool,
+    /// The commits that have found the disk full, and when the last of them was noticed.
+    refused: Mutex<(u64, Option<Instant>)>,
 }
 
 /// The data to check.
@@ -71,7 +82,8 @@ impl Telemetry {
         certs: Option<Arc<NodeCerts>>,
     ) -> Telemetry {
         let (metrics, slow) = (Metrics::new(), SlowLog::new(slow_from));
-        Telemetry { metrics, slow, health, certs, own_client: None, serves_etcd: false }
+        let refused = Mutex::default();
+        Telemetry { metrics, slow, health, certs, own_client: None, serves_etcd: false, refused }
     }
 
     /// Returns how long the certificates can still be used; none without any.
@@ -162,10 +174,24 @@ impl Telemetry {
         self.metrics.kept_from_ms.store(db.oldest_kept().wall_ms(), Ordering::Relaxed);
         let stats = db.stats();
         let disk = Finding::problem(problem.or(stats.damage).or(stats.background_error));
-        let space = system::disk_space(db.path()).map_or(Finding::Well, space);
         let (at, certificates) = (Instant::now(), self.certificates());
+        let is_refusing = self.is_refusing(db, at);
+        let space = match system::disk_space(db.path()).map_or(Finding::Well, space) {
+            Finding::Well if is_refusing => Finding::Warning(REFUSING.into()),
+            space => space,
+        };
         let past = if self.serves_etcd { Finding::Well } else { past_of_etcd(db) };
         self.found(Look { at, disk, log, space, place: place(db), past, certificates });
+    }
+
+    /// Returns true if commits find the disk full, whatever it says of its space.
+    fn is_refusing(&self, db: &Db, now: Instant) -> bool {
+        let (is_short, count) = db.lack_of_space();
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        if count > refused.0 {
+            *refused = (count, Some(now));
+        }
+        is_short || refused.1.is_some_and(|at| now < at + FULL_FOR)
     }
 
     /// Stores the results of a check, and logs changes.
@@ -234,6 +260,11 @@ fn certificates(left: Duration, name: &str) -> Finding {
 }
 
 fn space(disk: DiskSpace) -> Finding {
+    if let Some(files) = disk.free_files.filter(|files| *files < FREE_FILES_MIN) {
+        return Finding::Warning(format!(
+            "the disk has {files} free inodes (`df -i`), and each file takes one: remove other files"
+        ));
+    }
     let least = FREE_BYTES_MIN.min(disk.size_bytes / FREE_SHARE_MIN);
     if disk.free_bytes >= least {
         return Finding::Well;
@@ -280,6 +311,34 @@ mod tests {
         assert!(certificates(Duration::ZERO, "one").text().unwrap().contains("has ended"));
     }
 
+    /// It said that all was well, because the disk told of free bytes.
+    #[test]
+    fn a_disk_that_refuses_commits_is_reported_whatever_it_says_of_its_space() {
+        let roomy = DiskSpace { free_bytes: 1 << 30, size_bytes: 1 << 30, free_files: None };
+        assert_eq!(space(roomy), Finding::Well);
+        assert!(
+            space(DiskSpace { free_files: Some(0), ..roomy }).text().unwrap().contains("inodes")
+        );
+
+        let (disk, clock) = (env::SimDisk::new(), Arc::new(env::ManualClock::new(1000)));
+        let environment = holm::Environment {
+            disk: Arc::new(disk.clone()),
+            clock,
+            seed: 1,
+            has_background: false,
+        };
+        let db = holm::Options::new().open_in(environment, "db").unwrap();
+        let (rows, health) = (db.keyspace("rows").unwrap(), Arc::new(Health::new()));
+        let telemetry = Telemetry::new(Duration::ZERO, health.clone(), None);
+        assert!(!telemetry.is_refusing(&db, Instant::now()));
+        disk.fail_from(0, std::io::ErrorKind::StorageFull);
+        db.put(&rows, "k", vec![0; 4 << 20]).unwrap_err();
+        telemetry.look(&db, None);
+        let checks = health.checks(Instant::now());
+        assert!(checks.iter().any(|(_, found)| found.text() == Some(REFUSING)), "{checks:?}");
+        assert!(!telemetry.is_refusing(&db, Instant::now() + FULL_FOR));
+    }
+
     #[test]
     fn the_hold_of_etcd_is_reported_at_a_server_without_that_api() {
         let clock = Arc::new(env::ManualClock::new(1_800_000_000_000));
@@ -308,7 +367,11 @@ mod tests {
     #[test]
     fn little_space_is_a_matter_of_the_volume() {
         let check = |free_mib: u64, size_mib: u64, is_little| {
-            let disk = DiskSpace { free_bytes: free_mib << 20, size_bytes: size_mib << 20 };
+            let disk = DiskSpace {
+                free_bytes: free_mib << 20,
+                size_bytes: size_mib << 20,
+                free_files: None,
+            };
             assert_eq!(space(disk) != Finding::Well, is_little, "{disk:?}");
         };
         check(190, 200, false);

@@ -260,7 +260,10 @@ impl Engine {
     }
 
     /// Fails if the database was opened read-only.
-    fn check_writable(&self) -> Result<()> {
+    ///
+    /// # Errors
+    /// `ReadOnly`.
+    pub fn check_writable(&self) -> Result<()> {
         match self.is_read_only {
             true => Err(Error::ReadOnly { path: self.directory.path().to_path_buf() }),
             false => Ok(()),

@@ -55,6 +55,17 @@ async fn a_watch_that_is_stopped_takes_no_change_with_it() {
     .await;
 }
 
+/// It stayed at the last change, where a server moves it.
+#[tokio::test]
+async fn a_wait_that_is_given_up_moves_the_position_in_a_directory() {
+    let world = World::new(Target::Embedded).await;
+    let rows = world.client.keyspace("rows").await.unwrap();
+    let mut watch = world.client.watch(&rows, "a".."b", WatchFrom::Now).await.unwrap();
+    let quiet = world.client.put(&rows, "c", "1").await.unwrap();
+    assert_eq!(watch.next_change_within(Duration::ZERO).await.unwrap(), None);
+    assert_eq!(watch.position(), quiet);
+}
+
 /// On one thread, nothing comes from the server between the two polls.
 #[tokio::test]
 async fn a_stop_ends_a_wait_while_the_server_is_silent() {

@@ -75,10 +75,55 @@ fn a_keyspace_of_another_database_changes_nothing_unless_it_is_the_same_here() {
     to.put(&both, "a", "1").unwrap();
 }
 
+/// They returned the rows of the keyspace that has its number here.
+#[test]
+fn reads_refuse_a_keyspace_of_another_database_if_its_number_is_taken() {
+    let (from, to) = (Place::simulated().open(options()), Place::simulated().open(options()));
+    let (users, later) = (from.keyspace("users").unwrap(), from.keyspace("later").unwrap());
+    to.put(&to.keyspace("orders").unwrap(), "a", "order").unwrap();
+    for (keyspace, is_refused) in [(&users, true), (&later, false)] {
+        let (snapshot, mut txn) = (to.snapshot(), to.begin());
+        let found = [
+            to.get(keyspace, "a").map(|it| it.is_some()),
+            to.lifetime(keyspace, "a").map(|it| it.is_some()),
+            to.watch(keyspace, .., holm::WatchFrom::Now).map(|_| false),
+            snapshot.get(keyspace, "a").map(|it| it.is_some()),
+            snapshot.get_versioned(keyspace, "a").map(|it| it.is_some()),
+            snapshot.scan(keyspace, ..).next_back().transpose().map(|it| it.is_some()),
+            snapshot.changes(keyspace, .., None).next_page().map(|it| !it.is_empty()),
+            txn.get(keyspace, "a").map(|it| it.is_some()),
+            txn.get_for_update(keyspace, "a").map(|it| it.is_some()),
+            txn.lock_range(keyspace, ..).map(|()| false),
+            txn.scan(keyspace, ..).next().transpose().map(|it| it.is_some()),
+        ];
+        for (call, found) in found.into_iter().enumerate() {
+            match found {
+                Ok(is_found) => assert!(!is_found && !is_refused, "{call}"),
+                Err(error) => assert!(is_refused && error.to_string().contains("another database")),
+            }
+        }
+    }
+}
+
 #[test]
 fn a_past_that_was_never_collected_begins_with_the_first_keyspace() {
     let db = Place::simulated().open(options().retention(std::time::Duration::MAX));
     let (first, second) = (db.keyspace("z").unwrap(), db.keyspace("a").unwrap());
     db.put(&second, "k", "1").unwrap();
     assert_eq!(Some(db.oldest_kept()), db.created(&first).unwrap());
+}
+
+/// The one created the keyspace of lifetimes, and the other kept all rows in memory until its end.
+#[test]
+fn what_only_reads_refuses_a_lifetime_and_a_bulk_load_at_once() {
+    let place = Place::simulated();
+    let db = place.open(options());
+    let rows = db.keyspace("rows").unwrap();
+    let written = db.put(&rows, "a", "1").unwrap();
+    let hour = std::time::Duration::from_secs(3600);
+    assert!(db.transaction().read_only().begin().set_lifetime(&rows, "a", hour).is_err());
+    assert_eq!(db.now(), written);
+    db.close().unwrap();
+    let refused = place.open(options().read_only()).bulk_load(&rows).add("b", "2").unwrap_err();
+    assert!(refused.to_string().contains("read"), "{refused}");
 }

@@ -156,6 +156,24 @@ fn a_quiet_watch_moves_on_and_skips_nothing() {
     assert_eq!(watch.skip_quiet(), db.now());
 }
 
+/// It stayed at the last change, and a watch from there was too old.
+#[test]
+fn a_wait_that_finds_nothing_moves_the_position() {
+    let db = Place::simulated().open(options());
+    let space = db.keyspace("things").unwrap();
+    let mut watch = db.watch(&space, KeyRange::prefix(b"a"), WatchFrom::Now).unwrap();
+    let quiet = db.put(&space, "b", "1").unwrap();
+    assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
+    assert_eq!(watch.position(), quiet);
+    let quiet = db.put(&space, "b", "2").unwrap();
+    watch.stopper().stop();
+    assert_eq!(watch.changes().count(), 0);
+    assert_eq!(watch.position(), quiet);
+    // What it has not returned is left to the next watch.
+    let missed = db.put(&space, "a", "1").unwrap();
+    assert!(watch.next_change().is_err() && watch.position() < missed);
+}
+
 /// More than a watch reads from the history at once, in bytes.
 const LONG_HISTORY_BYTES: usize = 40 << 20;
 

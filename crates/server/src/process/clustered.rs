@@ -453,7 +453,11 @@ mod tests {
     #[test]
     fn room_is_a_matter_of_the_volume() {
         let check = |free_gib: u64, size_gib: u64, expected| {
-            let disk = DiskSpace { free_bytes: free_gib << 30, size_bytes: size_gib << 30 };
+            let disk = DiskSpace {
+                free_bytes: free_gib << 30,
+                size_bytes: size_gib << 30,
+                free_files: None,
+            };
             assert_eq!(room(disk), expected, "{disk:?}");
         };
         check(1, 1000, Room::Little);

@@ -111,8 +111,18 @@ impl Engine {
                 self.check_space_for(payload)?;
                 self.wal.append_from_reserve(ts, payload, payload_crc)
             }
+            Err(full @ Error::DiskFull { .. }) => {
+                self.counters.refused.fetch_add(1, Ordering::Relaxed);
+                Err(full)
+            }
             appended => appended,
         }
+    }
+
+    /// Returns the number of commits for which the log had no space. They leave the reserve alone,
+    /// so [`Engine::is_short_of_space`] does not tell of them.
+    pub fn refused_for_space(&self) -> u64 {
+        self.counters.refused.load(Ordering::Relaxed)
     }
 
     /// Returns true if commits may be rejected because the disk was full; there may be space again.

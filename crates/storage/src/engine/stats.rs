@@ -15,6 +15,8 @@ use crate::wal::WalStats;
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) sealed: AtomicU64,
+    /// Commits for which the log had no space.
+    pub(super) refused: AtomicU64,
     pub(super) user_bytes: AtomicU64,
     /// Entries of replicated groups that have written something.
     pub(super) applied: AtomicU64,

@@ -449,7 +449,11 @@ impl Transaction {
         if self.is_finished { Err(Error::Finished) } else { Ok(()) }
     }
 
-    fn check_writable(&self) -> Result<()> {
+    /// Fails if the transaction takes no writes.
+    ///
+    /// # Errors
+    /// `ReadOnly`, `Finished`.
+    pub fn check_writable(&self) -> Result<()> {
         self.check_open()?;
         if self.options.read_only { Err(Error::ReadOnly) } else { Ok(()) }
     }
