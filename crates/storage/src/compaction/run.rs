@@ -135,7 +135,7 @@ struct Above {
 }
 
 impl Above {
-    /// Returns true if they have a newer version at or below the watermark. Keys must come in order.
+    /// Returns true if they have a newer version up to the watermark. Keys must come in order.
     fn hides(&mut self, key: &[u8], ts: Timestamp) -> crate::Result<bool> {
         if !std::mem::replace(&mut self.is_sought, true) {
             self.cursor.seek(key, Timestamp::MAX)?;

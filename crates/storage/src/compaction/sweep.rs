@@ -30,7 +30,8 @@ use crate::version::{LEVELS, TreeId};
 /// A table is swept if tombstones may hide this share of its rows, as for merges on a full disk.
 const SHARE_MIN: f64 = 0.01;
 
-/// Time after which a watermark that has not moved is taken to be held, in milliseconds.
+/// Time after which a watermark that has not moved is taken to be held, in milliseconds. It also
+/// stands between two commits, and then the sweeps may free nothing: so each round doubles this.
 const STANDS_MS: u64 = 10_000;
 
 /// Which tables are left to be swept.
@@ -41,6 +42,8 @@ pub(crate) struct Sweeps {
     /// The last watermark and since when it is known, and one that has stood still.
     watermark: (Timestamp, u64),
     held: Option<Timestamp>,
+    /// How often tables were counted in part, since there were none.
+    rounds: u32,
     due: BTreeMap<u64, Due>,
     /// The last table that was chosen, if its tombstones were counted: so are those of its outputs.
     last: Option<Outputs>,
@@ -68,7 +71,9 @@ impl Sweeps {
         if watermark != self.watermark.0 {
             self.watermark = (watermark, now_ms);
         }
-        self.held = (now_ms.abs_diff(self.watermark.1) >= STANDS_MS).then_some(watermark);
+        if now_ms.abs_diff(self.watermark.1) >= STANDS_MS << self.rounds.min(u32::BITS) {
+            self.held = Some(watermark);
+        }
     }
 
     /// Returns the sweep that seems to need the least room, of those that were tried least often.
@@ -83,14 +88,22 @@ impl Sweeps {
     ) -> Option<Plan> {
         let all = || shape.trees.iter().flat_map(|tree| tables(tree).map(move |it| (tree, it)));
         self.follow(all().map(|(_, table)| &**table));
-        let is_held = self.held == Some(watermark);
         let hides = |table: &TableMeta| {
-            let needed = if is_held { table.ts_min() } else { table.ts_max() };
-            table.tombstones > 0 && needed <= watermark && !busy.has(table.number)
+            table.tombstones > 0 && table.ts_min() <= watermark && !busy.has(table.number)
         };
+        let (is_held, mut is_round) = (self.held == Some(watermark), false);
         for (tree, upper) in all().filter(|(_, table)| hides(table)) {
-            self.count(tree, upper, upper.ts_max().min(watermark));
+            if upper.ts_max() <= watermark {
+                self.count(tree, upper, upper.ts_max());
+            } else if is_held {
+                is_round |= self.count(tree, upper, watermark);
+            }
         }
+        let is_partial = |table: &TableMeta| {
+            self.counted.get(&table.number).is_some_and(|it| *it < table.ts_max())
+        };
+        let has_partial = all().any(|(_, table)| is_partial(table));
+        self.rounds = if has_partial { self.rounds + u32::from(is_round) } else { 0 };
         let ranked = all().filter(|(_, table)| !busy.has(table.number));
         let ranked = ranked.filter_map(|(tree, table)| {
             let due = self.due.get(&table.number).filter(|due| due.share >= SHARE_MIN)?;
@@ -126,10 +139,10 @@ impl Sweeps {
     }
 
     /// Spreads the tombstones of a table evenly over the rows beneath it, unless that was done up
-    /// to this timestamp.
-    fn count(&mut self, tree: &TreeShape, upper: &TableMeta, until: Timestamp) {
+    /// to this timestamp. Returns false if it was.
+    fn count(&mut self, tree: &TreeShape, upper: &TableMeta, until: Timestamp) -> bool {
         if self.counted.get(&upper.number).is_some_and(|counted| *counted >= until) {
-            return;
+            return false;
         }
         self.counted.insert(upper.number, until);
         let keys = (upper.first_key().clone(), upper.last_key().clone());
@@ -140,6 +153,7 @@ impl Sweeps {
         for lower in beneath.into_iter().filter(|lower| rows(lower) > 0) {
             self.due.entry(lower.number).or_default().share += share;
         }
+        true
     }
 }
 

@@ -35,7 +35,6 @@ const LOG_BYTES_MIN: u64 = 4 << 20;
 
 /// Time between two checks of a memtable that is being written to, and before the first, in
 /// milliseconds. A busy database fills it sooner, and a check costs about as much as a flush.
-/// A full disk does not wait for it.
 const LOOK_EVERY_MS: u64 = 10 * 60 * 1000;
 
 /// What was found in the active memtable so far.
@@ -49,6 +48,8 @@ pub(super) struct Replaced {
     bytes: u64,
     /// The watermark of the next check while the memtable is being written to, in milliseconds.
     next_ms: u64,
+    /// The watermark at the last call.
+    watermark: Timestamp,
 }
 
 impl Engine {
@@ -69,8 +70,9 @@ impl Engine {
         let is_all_past = replaced.until < visible && visible <= watermark;
         let is_last_look = is_all_past && lock(&self.calm).is_quiet();
         // A hold may stop the watermark before the next look is due.
-        let is_time =
-            is_last_look || watermark.wall_ms() >= replaced.next_ms || self.reserve.wants_space();
+        let stands = std::mem::replace(&mut replaced.watermark, watermark) == watermark;
+        let is_needed = stands && self.reserve.wants_space();
+        let is_time = is_last_look || is_needed || watermark.wall_ms() >= replaced.next_ms;
         if self.is_read_only || watermark <= replaced.until || !is_time {
             return Ok(false);
         }

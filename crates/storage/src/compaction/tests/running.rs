@@ -334,6 +334,28 @@ fn no_table_lies_across_a_place_where_keys_are_appended() {
     );
 }
 
+/// With a commit every 15 s, all tables were swept after each of them, for nothing.
+#[test]
+fn a_watermark_that_stands_in_a_table_again_and_again_has_to_stand_longer_each_time() {
+    let (mut fixture, mut sweeps) = (Fixture::new(), Sweeps::default());
+    let rows = (0..100).map(|key| (position(&[b'k', key], 1), Some(vec![7])));
+    let commit = (position(&[b'k', 0], 2), Some(vec![8]));
+    let deletes = (1..5).map(|key| (position(&[b'k', key], 50), None));
+    for versions in [rows.collect(), deletes.chain([commit]).collect()] {
+        let edit = flush(&mut fixture, &versions, 0);
+        fixture.apply(&edit);
+    }
+    let mut is_swept = |watermark: u64, stands_ms| {
+        for now_ms in [0, stands_ms] {
+            sweeps.look_at(Timestamp::from_raw(watermark), 15_000 * watermark + now_ms);
+        }
+        let before = fixture.next;
+        sweep(&mut sweeps, &mut fixture, watermark);
+        fixture.next > before
+    };
+    assert_eq!((2..50).filter(|watermark| is_swept(*watermark, 14_000)).count(), 1);
+}
+
 #[test]
 fn a_sweep_that_fails_lets_others_go_first_and_late_tombstones_count() {
     let (mut fixture, mut sweeps) = (Fixture::new(), Sweeps::default());
