@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use rustls::CertificateError::{Expired, ExpiredContext};
+use rustls::Error::InvalidCertificate;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -42,12 +44,19 @@ fn refusal_at(
 
 /// Returns when a chain ends: with its first certificate, or with one between that it needs.
 pub(crate) fn end_of_chain(chain: &Chain, authorities: &Arc<RootCertStore>) -> Option<SystemTime> {
-    let is_refused = |time: SystemTime| {
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        refusal_at(chain, authorities, UnixTime::since_unix_epoch(since)).is_some()
+    // The chain of another authority cannot be judged here.
+    let is_signed = |certificate: &CertificateDer<'_>| {
+        let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return false };
+        authorities.roots.iter().any(|root| parsed.issuer().as_raw().ends_with(&root.subject))
     };
-    let is_needed =
-        |end: &SystemTime| !is_refused(*end) && is_refused(*end + Duration::from_secs(1));
+    let is_needed = |end: &SystemTime| {
+        // The first one may have been signed after that end.
+        let after = start_of(&chain[0]).unwrap_or(*end).max(*end + Duration::from_secs(1));
+        let after = after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let refusal = refusal_at(chain, authorities, UnixTime::since_unix_epoch(after));
+        chain.iter().any(is_signed)
+            && matches!(refusal, Some(InvalidCertificate(Expired | ExpiredContext { .. })))
+    };
     chain[1..].iter().filter_map(end_of).filter(is_needed).chain(end_of(&chain[0])).min()
 }
 

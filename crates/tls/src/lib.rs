@@ -188,8 +188,8 @@ impl NodeCerts {
         self.current.load().ends
     }
 
-    /// Returns true if the node's own certificate has ended, or one that its chain needs. Other ones
-    /// may do so without harm.
+    /// Returns true if the node's own certificate has ended, or one that its chain needs. Other
+    /// ones may do so without harm.
     pub fn has_ended(&self) -> bool {
         self.current.load().own_end.is_some_and(|end| end <= SystemTime::now())
     }
@@ -328,7 +328,7 @@ fn text_of(part: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = part.as_slice();
     match part.attr_value().tag() {
         Tag::BmpString => String::from_utf16be(bytes).ok(),
-        // Everybody takes it for Latin-1.
+        // OpenSSL reads and writes it as Latin-1.
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
         _ => part.as_str().ok().map(String::from),
     }

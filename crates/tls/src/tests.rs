@@ -192,9 +192,12 @@ fn a_chain_ends_with_a_certificate_between_if_it_needs_that() {
     let folder = with_years("between", 2000, 4000);
     let (root, signs) = authority("root", 4000, None);
     let (ended, signs_ended) = authority("ended", 2001, Some(&signs));
-    for (signer, has_ended) in [(&signs, false), (&signs_ended, true)] {
+    for (signer, begins, has_ended) in
+        [(&signs, 2000, false), (&signs_ended, 2000, true), (&signs_ended, 2002, true)]
+    {
         let key = rcgen::KeyPair::generate().unwrap();
-        let own = rcgen::CertificateParams::new([NODE_NAME.to_string()]).unwrap();
+        let mut own = rcgen::CertificateParams::new([NODE_NAME.to_string()]).unwrap();
+        own.not_before = rcgen::date_time_ymd(begins, 1, 1);
         let chain = own.signed_by(&key, signer).unwrap().pem() + &ended;
         for (path, text) in
             files(&folder, Role::Node).iter().zip([&root, &chain, &key.serialize_pem()])
@@ -244,7 +247,7 @@ fn each_connection_shows_its_certificate() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-/// `DC=com, DC=example` became `DC=example`, and nobody took the certificates.
+/// `DC=com, DC=example` became `DC=example`, and the certificates were refused.
 #[test]
 fn no_certificate_is_made_that_misnames_its_authority() {
     let folder = with_years("twice", 2000, 4000);
