@@ -66,7 +66,7 @@ struct Wait<'w> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.watch.skip_quiet();
+            self.watch.skip_confirmed();
         }
     }
 }

@@ -215,9 +215,9 @@ impl Db {
     }
 
     fn view(&self, core: ReadSnapshot) -> Snapshot {
-        let (keys, db) =
-            (self.inner.shard.log().keys().cloned(), Arc::downgrade(&self.inner.inner));
-        Snapshot { core, keys, opening: self.inner.opening, db }
+        let inner = &self.inner;
+        let names = inner.owns_engine.then(|| (inner.opening, inner.names.clone()));
+        Snapshot { core, keys: inner.shard.log().keys().cloned(), names }
     }
 
     /// Returns a key's newest value.

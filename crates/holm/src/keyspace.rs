@@ -47,6 +47,11 @@ impl Keyspace {
         self.id.buckets()
     }
 
+    #[inline]
+    pub(crate) fn is_of(&self, opening: u64) -> bool {
+        self.opening == opening || self.opening == 0
+    }
+
     pub(crate) fn key(&self, user_key: &[u8]) -> Bytes {
         Bytes::from(self.id.encode(user_key))
     }
@@ -61,31 +66,20 @@ impl Inner {
     /// Refuses a keyspace of another database, unless its number has the same name here.
     #[inline]
     pub(crate) fn check_is_own(&self, keyspace: &Keyspace) -> Result<()> {
-        if self.has_opened(keyspace) { Ok(()) } else { self.check_name(keyspace, false) }
+        if self.has_opened(keyspace) { Ok(()) } else { self.names().check(keyspace, false) }
     }
 
     /// The same for a read. A number that no keyspace has here is read as empty, as in a checkpoint
     /// from before the keyspace.
     #[inline]
     pub(crate) fn check_is_no_other(&self, keyspace: &Keyspace) -> Result<()> {
-        if self.has_opened(keyspace) { Ok(()) } else { self.check_name(keyspace, true) }
+        if self.has_opened(keyspace) { Ok(()) } else { self.names().check(keyspace, true) }
     }
 
     #[inline]
     fn has_opened(&self, keyspace: &Keyspace) -> bool {
         // The shards of a cluster share their keyspaces.
-        keyspace.opening == self.opening || keyspace.opening == 0 || !self.owns_engine
-    }
-
-    #[cold]
-    fn check_name(&self, keyspace: &Keyspace, may_be_unknown: bool) -> Result<()> {
-        if self.names().name_of(keyspace.id).map_or(may_be_unknown, |it| *it == keyspace.name) {
-            return Ok(());
-        }
-        Err(Error::Invalid(format!(
-            "the keyspace {:?} is of another database: get it from this one, with `Db::keyspace`",
-            keyspace.name
-        )))
+        keyspace.is_of(self.opening) || !self.owns_engine
     }
 }
 
@@ -119,6 +113,18 @@ impl Names {
 
     pub(crate) fn name_of(&self, id: KeyspaceId) -> Option<&Arc<str>> {
         self.by_id.get(&id)
+    }
+
+    /// Fails if the number of a keyspace has another name here.
+    #[cold]
+    pub(crate) fn check(&self, keyspace: &Keyspace, may_be_unknown: bool) -> Result<()> {
+        if self.name_of(keyspace.id).map_or(may_be_unknown, |it| *it == keyspace.name) {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "the keyspace {:?} is of another database: get it from this one, with `Db::keyspace`",
+            keyspace.name
+        )))
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Keyspace> {

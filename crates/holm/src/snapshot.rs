@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::Weak;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use base::buckets::prefix_len;
 use base::key::PREFIX_BYTES;
@@ -12,8 +12,7 @@ use bytes::Bytes;
 use transaction::{Direction, Error, ReadSnapshot, Result, Row};
 
 use crate::buckets::Merged;
-use crate::db::Inner;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Names};
 
 /// A read-only view of the database at one timestamp. It never waits, never blocks others and never
 /// conflicts. While it lives, all versions that it can see are kept, however old they get.
@@ -21,9 +20,8 @@ pub struct Snapshot {
     pub(crate) core: ReadSnapshot,
     /// The engine's keys that the database has, if it is one shard of several.
     pub(crate) keys: Option<KeyRange>,
-    /// The opening of the database, whose keyspaces need no check, and who checks the others.
-    pub(crate) opening: u64,
-    pub(crate) db: Weak<Inner>,
+    /// The opening of the database and its keyspaces; `None` in a shard, which shares them.
+    pub(crate) names: Option<(u64, Arc<RwLock<Names>>)>,
 }
 
 impl Snapshot {
@@ -34,10 +32,12 @@ impl Snapshot {
 
     #[inline]
     pub(crate) fn check_is_no_other(&self, keyspace: &Keyspace) -> Result<()> {
-        if keyspace.opening == self.opening {
-            return Ok(());
+        match &self.names {
+            Some((opening, names)) if !keyspace.is_of(*opening) => {
+                names.read().unwrap_or_else(PoisonError::into_inner).check(keyspace, true)
+            }
+            _ => Ok(()),
         }
-        self.db.upgrade().map_or(Ok(()), |db| db.check_is_no_other(keyspace))
     }
 
     /// Returns a key's value.

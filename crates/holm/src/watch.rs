@@ -100,7 +100,7 @@ impl Watch {
 
     /// The position is usually stored next.
     fn stopped(&mut self) -> Error {
-        self.skip_quiet();
+        self.skip_confirmed();
         Error::Stopped
     }
 
@@ -135,7 +135,7 @@ impl Watch {
             let waited = self.clock.passed_ms().saturating_sub(begin_ms);
             let left = limit.saturating_sub(Duration::from_millis(waited));
             if left.is_zero() {
-                self.skip_quiet();
+                self.skip_confirmed();
                 return Ok(None);
             }
             std::thread::park_timeout(left);
@@ -168,9 +168,15 @@ impl Watch {
 
     /// Moves the position past commits that did not touch the range, and returns it. A later watch
     /// of a quiet range then does not have to begin far in the past. A wait that ends by its time
-    /// limit or by a stop does so, too.
+    /// limit or by a stop does so, too, as far as the commits are on the disk.
     pub fn skip_quiet(&mut self) -> Timestamp {
         self.core.skip_quiet()
+    }
+
+    /// Does what the end of such a wait does.
+    #[doc(hidden)]
+    pub fn skip_confirmed(&mut self) {
+        self.core.skip_confirmed();
     }
 
     /// Returns true if the next change takes a walk through the history, which may be long.

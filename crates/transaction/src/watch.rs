@@ -29,6 +29,7 @@ use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use storage::ReadPin;
 use storage::sync::{Ordering, lock, wait};
+use storage::wal::Lsn;
 
 use self::queue::Missing;
 pub(crate) use self::queue::WatchQueue;
@@ -55,6 +56,8 @@ pub struct Watch {
     position: Timestamp,
     /// Read from the history, not yet delivered.
     backlog: Backlog,
+    /// A later position, and how far the log has to be confirmed before no crash takes it back.
+    unconfirmed: Option<(Timestamp, Lsn)>,
 }
 
 /// Ends a feed from another thread.
@@ -90,7 +93,8 @@ impl Watch {
         let queue = Arc::new(WatchQueue::new(range, user_keys, pin.clone(), room));
         let (told, visible) = shard.sequencer().watch(queue.clone());
         let position = after.unwrap_or(visible);
-        let watch = Watch { shard: shard.clone(), queue, position, backlog: Backlog::default() };
+        let (backlog, unconfirmed) = (Backlog::default(), None);
+        let watch = Watch { shard: shard.clone(), queue, position, backlog, unconfirmed };
         let through = if cfg!(mutant = "watches_skip_held_commits") { told } else { visible };
         watch.leave_for_later(&pin, through);
         Ok(watch)
@@ -171,16 +175,35 @@ impl Watch {
     /// Moves the position past commits that did not touch the range, and returns it, so that the
     /// reader of a quiet range does not stay far in the past.
     pub fn skip_quiet(&mut self) -> Timestamp {
-        let (told, _) = self.shard.sequencer().handed_over(&self.queue);
-        let mut waiting = lock(&self.queue.waiting);
-        if self.backlog.oldest().is_none() && waiting.taken(told) == Some(told) {
-            self.position = self.position.max(told);
-            if waiting.commits.is_empty() {
-                waiting.room.trim();
+        self.position = self.position.max(self.quiet_until());
+        self.position()
+    }
+
+    /// The same, but not past commits that a crash can take back. If there are such, a later call
+    /// goes as far as this one would have.
+    pub fn skip_confirmed(&mut self) {
+        let found = (self.quiet_until(), self.shard.log().end());
+        let confirmed = self.shard.log().confirmed();
+        let earlier = self.unconfirmed.take();
+        for (quiet, end) in earlier.into_iter().chain([found]) {
+            match end <= confirmed {
+                true => self.position = self.position.max(quiet),
+                false => _ = self.unconfirmed.get_or_insert((quiet, end)),
             }
         }
-        drop(waiting);
-        self.position()
+    }
+
+    /// Returns a timestamp up to which all changes were taken.
+    fn quiet_until(&self) -> Timestamp {
+        let (told, _) = self.shard.sequencer().handed_over(&self.queue);
+        let mut waiting = lock(&self.queue.waiting);
+        if self.backlog.oldest().is_some() || waiting.taken(told) != Some(told) {
+            return Timestamp::ZERO;
+        }
+        if waiting.commits.is_empty() {
+            waiting.room.trim();
+        }
+        told
     }
 
     fn take(&mut self, may_wait: bool) -> Result<Option<ChangeSet>> {

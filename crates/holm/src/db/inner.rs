@@ -38,7 +38,7 @@ pub(crate) struct Inner {
     pub(super) recovery: Recovery,
     /// [`storage::Engine::excess_runs`] at the opening.
     pub(super) excess_runs: usize,
-    names: RwLock<Names>,
+    pub(crate) names: Arc<RwLock<Names>>,
     /// That of the names, without their lock.
     pub(crate) opening: u64,
     seeds: AtomicU64,
@@ -108,7 +108,7 @@ impl Inner {
             owns_engine: recovery.is_some(),
             recovery: recovery.unwrap_or_default(),
             opening: names.opening,
-            names: RwLock::new(names),
+            names: Arc::new(RwLock::new(names)),
             seeds: AtomicU64::new(environment.seed),
             log_signal: Arc::default(),
             flush_signal: Arc::default(),

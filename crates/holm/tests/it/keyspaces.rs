@@ -103,6 +103,9 @@ fn reads_refuse_a_keyspace_of_another_database_if_its_number_is_taken() {
             }
         }
     }
+    let snapshot = to.snapshot();
+    drop(to);
+    assert!(snapshot.get(&users, "a").is_err());
 }
 
 #[test]

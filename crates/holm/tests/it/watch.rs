@@ -165,7 +165,20 @@ fn a_wait_that_finds_nothing_moves_the_position() {
     let quiet = db.put(&space, "b", "1").unwrap();
     assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
     assert_eq!(watch.position(), quiet);
-    let quiet = db.put(&space, "b", "2").unwrap();
+    // A position that a crash takes back would be refused afterwards.
+    let unsynced = || {
+        let mut txn = db.transaction().durability(Durability::None).begin();
+        txn.put(&space, "b", "2").unwrap();
+        txn.commit().unwrap()
+    };
+    let first = unsynced();
+    assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
+    assert_eq!(watch.position(), quiet);
+    db.sync().unwrap();
+    unsynced();
+    assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
+    assert_eq!(watch.position(), first);
+    let quiet = db.put(&space, "b", "3").unwrap();
     watch.stopper().stop();
     assert_eq!(watch.changes().count(), 0);
     assert_eq!(watch.position(), quiet);
