@@ -95,6 +95,14 @@ impl Pending<'_> {
         Call { name: self.name, took, attempts, failure }
     }
 
+    /// Returns the server for the next attempt.
+    pub(super) fn next_node(&mut self) -> Arc<Node> {
+        self.near.take().unwrap_or_else(|| match self.progress.attempts {
+            0 => self.remote.nodes.for_first_attempt(),
+            _ => self.remote.nodes.for_call(),
+        })
+    }
+
     /// Restarts the time limit of the call.
     pub(super) fn begin_anew(&mut self) {
         (self.began, self.progress) = (Instant::now(), Progress::default());
@@ -209,7 +217,7 @@ impl Remote {
         // What is rare is boxed, because the future of each call has room for all of it.
         let answered = async {
             loop {
-                let node = pending.near.take().unwrap_or_else(|| self.nodes.for_call());
+                let node = pending.next_node();
                 pending.begin_attempt();
                 let met = match node.is_known.load(Ordering::Acquire) {
                     true => Ok(()),
@@ -222,7 +230,7 @@ impl Remote {
                         Err(Meaning::Unsent(pending.progress.unanswered(error)))
                     }
                     Err(Meaning::Silent(error)) => {
-                        let silence = Box::pin(silence(error, pending.began.elapsed()));
+                        let silence = Box::pin(silence(&node, error, pending.began.elapsed()));
                         Err(Meaning::Unsent(pending.progress.unanswered(silence.await)))
                     }
                     Err(Meaning::Lost(error) | Meaning::Proxied(error)) => {

@@ -32,6 +32,9 @@ const ELECTION_TIME: Duration = Duration::from_secs(1);
 /// Time without a failure after which the next one begins that anew.
 const CALM_TIME: Duration = Duration::from_secs(10);
 
+/// How long new calls keep away from a server that has failed, if another one answers.
+const AVOIDED_TIME: Duration = Duration::from_secs(15);
+
 /// All known servers.
 pub(crate) struct Nodes {
     state: RwLock<State>,
@@ -152,6 +155,16 @@ impl Nodes {
         self.in_use()
     }
 
+    /// The same for the first attempt of a call. The calls for a shard without a leader try all
+    /// servers in turn, and take seconds for each one that is gone: the others need not go along.
+    pub(crate) fn for_first_attempt(&self) -> Arc<Node> {
+        let node = self.for_call();
+        if is_known(&node) || !node.failed_within(AVOIDED_TIME) {
+            return node;
+        }
+        self.state().all.iter().find(|other| is_known(other)).cloned().unwrap_or(node)
+    }
+
     /// Returns another server than that: those of the URL and the newest learned ones, in turn.
     pub(crate) fn other(&self, turn: usize) -> Option<Arc<Node>> {
         let state = self.state();
@@ -258,6 +271,19 @@ mod tests {
         assert_eq!(asked(&nodes, 4), "yabx");
         tokio::time::advance(CALM_TIME).await;
         assert_eq!(asked(&nodes, 4), "abab");
+    }
+
+    /// While a shard had lost two of its machines, the calls for all others waited for those.
+    #[tokio::test(start_paused = true)]
+    async fn new_calls_pass_a_server_that_has_failed_if_another_one_answers() {
+        let nodes = after(["b"]);
+        let first = || nodes.for_first_attempt().address.clone();
+        nodes.in_use().has_failed();
+        assert_eq!(first(), "b");
+        nodes.at("a").unwrap().is_known.store(true, Ordering::Release);
+        assert_eq!((first(), &*nodes.for_call().address), ("a".into(), "b"));
+        tokio::time::advance(AVOIDED_TIME).await;
+        assert_eq!(first(), "b");
     }
 
     /// It was asked again, and held the call for three more seconds.

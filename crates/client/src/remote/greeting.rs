@@ -10,7 +10,7 @@ use types::{Error, Result};
 
 use super::failure::{Meaning, Whom};
 use super::nodes::Node;
-use super::socket::{Spoken, spoken_at, takes_connections};
+use super::socket::{Spoken, spoken_at};
 use super::{Database, Remote};
 
 /// Maximum number of greetings in a row when opening a database at a server that accepts
@@ -48,7 +48,7 @@ impl Remote {
                 Meaning::Silent(error) | Meaning::Lost(error)
                     if matches!(spoken, None | Some(Spoken::Silence)) =>
                 {
-                    Meaning::Silent(silence(error, pending.began.elapsed()).await)
+                    Meaning::Silent(silence(&node, error, pending.began.elapsed()).await)
                 }
                 failed => failed,
             };
@@ -112,9 +112,9 @@ impl Remote {
 }
 
 /// Adds to the error of a server that did not answer whether it still accepts connections.
-pub(super) async fn silence(error: Error, waited: Duration) -> Error {
+pub(super) async fn silence(node: &Node, error: Error, waited: Duration) -> Error {
     match error {
-        Error::Unreachable { address, .. } if takes_connections(&address).await => {
+        Error::Unreachable { address, .. } if node.takes_connections().await => {
             let what = format!(
                 "it takes connections and has not answered within {waited:.0?}: is the server \
                  paused, or its disk, or does something else listen there?"

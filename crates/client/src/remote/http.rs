@@ -93,6 +93,9 @@ impl Service<Request<Body>> for Checked {
             let sent_by = Some((session.clone(), header));
             return Answer { state: State::Sent(self.channel.call(request)), sent_by };
         }
+        // The place in the channel's queue is given back: if waiting calls had all of them, the
+        // login would get none.
+        self.channel = self.channel.clone();
         let (mut channel, session) = (self.channel.clone(), session.clone());
         let logging_in = async move {
             let header = session.log_in(channel.clone()).await?;

@@ -5,7 +5,7 @@
 //! transaction writes, its anchor. A program that asks for the outcome of a transaction knows only
 //! the id. So the client remembers the anchors of those whose outcome it could not find out.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,27 +20,45 @@ use super::Remote;
 /// server, since a server refuses ids that are past its retention.
 const NAME_AGE_MAX: Duration = Duration::from_secs(20);
 
-/// Number of anchors that are remembered.
-const ANCHORS_MAX: usize = 1000;
+/// Memory for anchors, in bytes: some hundred thousand, for all the commits that an outage meets.
+const ANCHOR_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
-/// The anchors of transactions whose outcome is unknown, the oldest first.
+/// The anchors of transactions whose outcome is unknown.
 #[derive(Default)]
-pub(super) struct Anchors(Mutex<VecDeque<(TxnId, v1::Anchor)>>);
+pub(super) struct Anchors(Mutex<Remembered>);
+
+#[derive(Default)]
+struct Remembered {
+    /// The oldest first.
+    by_id: BTreeMap<(Timestamp, u64, u64), v1::Anchor>,
+    bytes: usize,
+}
+
+fn bytes_of(anchor: &v1::Anchor) -> usize {
+    2 * size_of::<(TxnId, v1::Anchor)>() + anchor.keyspace.len() + anchor.key.len()
+}
 
 impl Anchors {
     pub(super) fn remember(&self, id: TxnId, anchor: v1::Anchor) {
+        // The key would keep the buffer of its transaction.
+        let anchor = v1::Anchor { key: anchor.key.to_vec().into(), ..anchor };
         let mut all = self.lock();
-        if all.len() == ANCHORS_MAX {
-            all.pop_front();
+        all.bytes += bytes_of(&anchor);
+        let mut dropped = all.by_id.insert((id.start, id.home, id.nonce), anchor);
+        loop {
+            all.bytes -= dropped.as_ref().map_or(0, bytes_of);
+            if all.bytes <= ANCHOR_BYTES_MAX {
+                return;
+            }
+            dropped = all.by_id.pop_first().map(|(_, anchor)| anchor);
         }
-        all.push_back((id, anchor));
     }
 
     pub(super) fn find(&self, id: TxnId) -> Option<v1::Anchor> {
-        self.lock().iter().find(|(known, _)| *known == id).map(|(_, anchor)| anchor.clone())
+        self.lock().by_id.get(&(id.start, id.home, id.nonce)).cloned()
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(TxnId, v1::Anchor)>> {
+    fn lock(&self) -> MutexGuard<'_, Remembered> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -89,5 +107,26 @@ impl Remote {
     /// Returns a number that no other call returns.
     pub(super) fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only the last thousand could be settled.
+    #[test]
+    fn anchors_are_forgotten_by_their_memory_and_the_oldest_first() {
+        let (anchors, id) =
+            (Anchors::default(), |nonce| TxnId { start: Timestamp::ZERO, home: 1, nonce });
+        let anchor = v1::Anchor { keyspace: "k".into(), key: "a".into() };
+        (0..10_000)
+            .chain(9000..10_000)
+            .for_each(|nonce| anchors.remember(id(nonce), anchor.clone()));
+        let kept = ANCHOR_BYTES_MAX / bytes_of(&anchor);
+        assert!(kept > 2000);
+        for nonce in 0..10_000 {
+            assert_eq!(anchors.find(id(nonce)).is_some(), nonce >= 10_000 - kept as u64);
+        }
     }
 }

@@ -25,6 +25,7 @@ use types::{Error, Result};
 
 use super::connector::Connector;
 use super::http::Checked;
+use super::socket::takes_connections;
 use crate::options::{Options, PING_EVERY, PING_TIMEOUT};
 
 /// The gRPC client of a connection.
@@ -53,6 +54,9 @@ const STREAMS_PER_CONNECTION: usize = 100;
 /// client, but older servers sent whole keys.
 const HEADER_BYTES_MAX: u32 = 1 << 20;
 
+/// How long it holds whether a port takes connections.
+const PROBED_TIME: Duration = Duration::from_secs(1);
+
 /// One server.
 pub(crate) struct Node {
     pub(crate) address: String,
@@ -67,6 +71,8 @@ pub(crate) struct Node {
     failed_at: Mutex<Option<Instant>>,
     /// When the first and the last greeting have begun since one has ended.
     greetings: Mutex<Option<(Instant, Instant)>>,
+    /// Whether its port has taken the last connection that only asked that, and when.
+    probed: tokio::sync::Mutex<Option<(bool, Instant)>>,
 }
 
 /// A connection for streamed answers.
@@ -153,6 +159,7 @@ impl Node {
             is_known,
             failed_at: Mutex::default(),
             greetings: Mutex::default(),
+            probed: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -166,6 +173,16 @@ impl Node {
     pub(crate) fn failed_within(&self, time: Duration) -> bool {
         let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
         failed_at.is_some_and(|failed_at| failed_at.elapsed() < time)
+    }
+
+    /// Returns true if its port accepts connections. Calls that have failed together ask once.
+    pub(super) async fn takes_connections(&self) -> bool {
+        let mut probed = self.probed.lock().await;
+        if let Some((is_taken, _)) = probed.filter(|(_, at)| at.elapsed() < PROBED_TIME) {
+            return is_taken;
+        }
+        let is_taken = takes_connections(&self.address).await;
+        probed.insert((is_taken, Instant::now())).0
     }
 
     /// Waits for the end of a greeting.

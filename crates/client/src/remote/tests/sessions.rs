@@ -277,3 +277,20 @@ async fn a_named_transaction_has_the_past_kept_from_its_name_on() {
     assert!(txn.moment().get() > Some(name.start));
     assert_eq!(txn.moment().kept.get().unwrap().id.start, name.start);
 }
+
+/// They had all places in the queue of their connection, and the login got none.
+#[tokio::test]
+async fn thousands_of_calls_can_wait_for_a_login() {
+    let (_server, remote) = serve(Options::new().user("ada", "secret")).await;
+    let (session, client) =
+        (remote.options.session.clone().unwrap(), remote.nodes.in_use().client());
+    assert!(session.forget(&session.header().unwrap()));
+    // The runtime would let the login go first after some of them.
+    let calls = (0..1100).map(|_| {
+        let mut client = client.clone();
+        tokio::task::unconstrained(async move { client.begin(v1::BeginRequest::default()).await })
+    });
+    let answers =
+        tokio::time::timeout(Duration::from_secs(60), futures_util::future::join_all(calls));
+    assert!(answers.await.unwrap().iter().any(|answer| answer.is_ok()));
+}
