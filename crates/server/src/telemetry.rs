@@ -262,7 +262,7 @@ fn certificates(left: Duration, name: &str) -> Finding {
 fn space(disk: DiskSpace) -> Finding {
     if let Some(files) = disk.free_files.filter(|files| *files < FREE_FILES_MIN) {
         return Finding::Warning(format!(
-            "the disk has {files} free inodes (`df -i`), and each file takes one: remove other files"
+            "the disk has {files} free inodes (`df -i`), and a file takes one: remove other files"
         ));
     }
     let least = FREE_BYTES_MIN.min(disk.size_bytes / FREE_SHARE_MIN);

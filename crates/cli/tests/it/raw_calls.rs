@@ -219,6 +219,38 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             assert!(now(&mut client).await < u64::MAX / 2);
         }
 
+        // The nodes without the first shard answered for it.
+        let nameless =
+            v1::KeepAliveRequest { transactions: vec![Default::default()], ..Default::default() };
+        let refused = patiently(async || client.keep_alive(nameless.clone()).await).await;
+        assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
+
+        // Locks stayed for their lease if another node settled their transaction, or refused its
+        // commit before a shard saw that.
+        let address = Endpoint::from_shared(format!("http://{}", nodes[1].address)).unwrap();
+        let mut other = DatabaseClient::new(address.connect().await.unwrap());
+        let locker = |nonce| Some(v1::TxnId { start, home: home_of_client(8), nonce });
+        for nonce in 1..=3 {
+            let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec!["s".into()] }];
+            let (id, lease_ms) = (locker(nonce), 3_600_000);
+            let lock = v1::LockKeysRequest { id, keys, lease_ms, ..Default::default() };
+            let locked = patiently(async || client.lock_keys(lock.clone()).await);
+            timeout(Duration::from_secs(8), locked).await.expect("the lock is free").unwrap();
+            if nonce == 2 {
+                let writes = vec![v1::Write { key: "k".into(), value: None }];
+                let writes = vec![v1::WriteSet { keyspace: "missing".into(), writes }];
+                let (has_locks, anchored) = (true, true);
+                let asked =
+                    v1::CommitRequest { id, writes, has_locks, anchored, ..Default::default() };
+                let refused = patiently(async || other.commit(asked.clone()).await).await;
+                assert_eq!(refused.unwrap_err().code(), Code::NotFound);
+            } else {
+                let anchor = Some(v1::Anchor { keyspace: "default".into(), key: "a".into() });
+                let asked = v1::TransactionStatusRequest { id, settle: true, anchor, route: None };
+                patiently(async || other.transaction_status(asked.clone()).await).await.unwrap();
+            }
+        }
+
         // A lock call that its rollback has overtaken, in shards that have had no locks.
         let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });
         for key in ["a", "s"] {

@@ -171,7 +171,7 @@ fn a_running_scan_ends_with_its_user() {
 #[test]
 fn who_may_write_a_keyspace_may_import_into_it() {
     let bed = Bed::new();
-    let served = Served::start(&bed, &[]);
+    let mut served = Served::start(&bed, &[]);
     bed.write("a.csv", "id,name\n1,Anna\n2,Ben\n");
     let added = bed.holm(&["--db", &served.url(), "user", "add", "root"], PASSWORD.as_bytes());
     assert_eq!(added.code, 0, "{added:?}");
@@ -201,6 +201,9 @@ fn who_may_write_a_keyspace_may_import_into_it() {
     bed.write("a.csv", "id,name\n1,Anna\n2,Ben\n");
     let said = by(&bed, "ada", &served, &format!("{import} --continue"));
     assert!(text(&said).contains("1 of them before"), "{said:?}");
+    let refused =
+        std::iter::repeat_with(|| served.log_to("audit")).find(|it| it["code"].is_string());
+    assert_eq!(refused.unwrap()["operation"], "open_keyspace");
 }
 
 /// It locked the key that it had lost over, which takes the right to write, and was refused.
@@ -314,7 +317,8 @@ fn only_its_owner_can_read_an_export_that_needs_a_login() {
     let served = Served::start(&bed, &[]);
     bed.holm(&["--db", &served.url(), "user", "add", "root"], PASSWORD.as_bytes());
     let token = text(&by(&bed, "root", &served, "user token root --for 1d"));
-    let token = format!("HOLM_TOKEN={}", token.lines().next().unwrap());
+    // As from a file.
+    let token = format!("HOLM_TOKEN='{}\r\n'", token.lines().next().unwrap());
     for login in [format!("HOLM_USER=root HOLM_PASSWORD='{PASSWORD}'"), token] {
         let export = format!("{login} holm --db {} export rows.jsonl", served.url());
         let script = format!("umask 022; {export} && stat -c %a rows.jsonl && rm rows.jsonl");

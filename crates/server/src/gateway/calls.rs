@@ -27,6 +27,45 @@ use crate::route::{elsewhere, no_leader, of_greeting};
 use crate::service::{Answer, Answered, is_blind, key_range};
 
 impl Gateway {
+    /// Has one shard or several commit a transaction.
+    async fn commit_in_shards(
+        &self,
+        head: &Head,
+        mut asked: CommitRequest,
+    ) -> Answered<Response<CommitResponse>> {
+        if !asked.anchored && asked.writes.iter().any(|set| !set.writes.is_empty()) {
+            self.check_is_no_repetition(asked.id.as_ref(), asked.route)?;
+        }
+        let is_lifetimes = |set: &WriteSet| set.keyspace == LIFETIMES;
+        if asked.writes.iter().any(is_lifetimes) {
+            self.write_lifetimes(head, &mut asked).await?;
+        }
+        // An absent key gets no lifetime.
+        let has_lifetimes = asked.writes.iter().any(is_lifetimes);
+        let written = asked.writes.iter().flat_map(|WriteSet { keyspace, writes }| {
+            writes.iter().map(|write| (&**keyspace, &write.key[..]))
+        });
+        let shards = self.touched(&asked.reads, written.collect()).await?.all()?;
+        match shards[..] {
+            // A shard takes the rows of lifetimes as part of such a commit only.
+            [shard]
+                if !has_lifetimes
+                    && self.records_in(shard, asked.id.as_ref(), asked.anchored)? =>
+            {
+                self.date_in_one(shard, &asked).await?;
+                match asked.anchored {
+                    true => self.commit_in_one(shard, head, asked).await,
+                    // Programs that know no anchors may use the name again after a deadlock.
+                    false => self.ask_or_give_way(shard, head, asked.id, asked).await,
+                }
+            }
+            _ if asked.read_ts != 0 && !has_lifetimes && of_writes(&asked.writes).is_none() => {
+                self.commit_reads(&shards, head, asked).await
+            }
+            _ => self.commit_in(&shards, head, asked).await,
+        }
+    }
+
     /// Returns the rows of a scan, from one shard or from several.
     async fn scan_shards(
         &self,
@@ -309,38 +348,13 @@ impl Database for Gateway {
         &self,
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitResponse>, Status> {
-        let (head, mut asked) = self.enter(Operation::Commit, request)?;
-        if !asked.anchored && asked.writes.iter().any(|set| !set.writes.is_empty()) {
-            self.check_is_no_repetition(asked.id.as_ref(), asked.route)?;
+        let (head, asked) = self.enter(Operation::Commit, request)?;
+        let locker = asked.has_locks.then_some(asked.id).filter(|_| !head.was_forwarded());
+        let answer = self.commit_in_shards(&head, asked).await;
+        if let (Some(id), Err(refusal)) = (locker, &answer) {
+            self.release_if_refused(id, refusal);
         }
-        let is_lifetimes = |set: &WriteSet| set.keyspace == LIFETIMES;
-        if asked.writes.iter().any(is_lifetimes) {
-            self.write_lifetimes(&head, &mut asked).await?;
-        }
-        // An absent key gets no lifetime.
-        let has_lifetimes = asked.writes.iter().any(is_lifetimes);
-        let written = asked.writes.iter().flat_map(|WriteSet { keyspace, writes }| {
-            writes.iter().map(|write| (&**keyspace, &write.key[..]))
-        });
-        let shards = self.touched(&asked.reads, written.collect()).await?.all()?;
-        match shards[..] {
-            // A shard takes the rows of lifetimes as part of such a commit only.
-            [shard]
-                if !has_lifetimes
-                    && self.records_in(shard, asked.id.as_ref(), asked.anchored)? =>
-            {
-                self.date_in_one(shard, &asked).await?;
-                match asked.anchored {
-                    true => self.commit_in_one(shard, &head, asked).await,
-                    // Programs that know no anchors may use the name again after a deadlock.
-                    false => self.ask_or_give_way(shard, &head, asked.id, asked).await,
-                }
-            }
-            _ if asked.read_ts != 0 && !has_lifetimes && of_writes(&asked.writes).is_none() => {
-                self.commit_reads(&shards, &head, asked).await
-            }
-            _ => self.commit_in(&shards, &head, asked).await,
-        }
+        answer
     }
 
     async fn execute(
@@ -442,7 +456,10 @@ impl Database for Gateway {
         let anchor = anchor.map(|anchor| (&*anchor.keyspace, &anchor.key[..]));
         let shard = self.touched(&[], anchor.into_iter().collect()).await?.only()?;
         if asked.settle {
-            // First, because the call may be dropped.
+            // First, because the call may be dropped. Other nodes may have taken the locks.
+            if !head.was_forwarded() {
+                self.note_locks(Some(id));
+            }
             self.release(txn_id(Some(id)));
         }
         let answer = self.ask(shard, &head, asked).await?;

@@ -32,7 +32,7 @@ use tonic::{Code, Response, Status};
 use transaction::check::{add_to_counter, check_label};
 use transaction::{Direction, ReadSet, WriteSet};
 
-use self::scan::{EmptiedKeys, Row, StepScan};
+use self::scan::{Row, StepScan, Written};
 use super::calls::{not_reserved, range_of};
 use super::held::{Held, Which};
 use super::map::Touched;
@@ -68,7 +68,8 @@ struct Steps<'g> {
     read_ts: Timestamp,
     reads: ReadSet,
     writes: WriteSet,
-    emptied: EmptiedKeys,
+    /// `None` if no step scans.
+    written: Option<Written>,
     answer: Answer,
     /// The memory reserved for rows that are not in the answer.
     rooms: Vec<Permit>,
@@ -332,7 +333,11 @@ impl Gateway {
             read_ts,
             reads,
             writes,
-            emptied: EmptiedKeys::default(),
+            written: operations
+                .iter()
+                .filter_map(|it| it.action.as_ref())
+                .any(scans)
+                .then(Written::default),
             answer: Answer::new(&self.host.semaphores.response_bytes),
             rooms: Vec::new(),
             ahead: None,
@@ -357,8 +362,11 @@ impl Gateway {
                 tokio::task::yield_now().await;
             }
             let (result, has_failed) = steps.step(keyspace, action).await?;
-            let is_scan = matches!(action, Action::Scan(_) | Action::DeleteRange(_));
-            items += if is_scan { SCAN_ITEMS + result.rows.len() as u64 + result.count } else { 1 };
+            items += if scans(action) {
+                SCAN_ITEMS + result.rows.len() as u64 + result.count
+            } else {
+                1
+            };
             results.push(result);
             if has_failed {
                 failed_check = Some(position as u32);
@@ -368,6 +376,10 @@ impl Gateway {
         let Steps { reads, writes, answer, .. } = steps;
         Ok((Executed { results, failed_check, answer }, reads, writes))
     }
+}
+
+fn scans(action: &Action) -> bool {
+    matches!(action, Action::Scan(_) | Action::DeleteRange(_))
 }
 
 /// Returns the status of a transaction that has committed, and whose answer could not be made.
@@ -481,14 +493,18 @@ impl Steps<'_> {
         Ok((result, false))
     }
 
+    fn written(&mut self) -> &mut Written {
+        self.written.as_mut().expect("it is kept for a batch that scans")
+    }
+
     /// Reserves memory for a part of the answer.
     fn add(&mut self, bytes: usize) -> Answered<()> {
         self.answer.add(bytes).map_err(|error| to_status(&error))
     }
 
     fn write(&mut self, id: KeyspaceId, key: &[u8], value: Option<Bytes>) -> Answered<()> {
-        if value.is_some() {
-            self.emptied.note_put(id, key);
+        if let Some(written) = &mut self.written {
+            written.note(id, key, value.as_ref());
         }
         let key = engine_key(id, key, value.as_ref())?;
         self.writes.write(key, value).map_err(|error| to_status(&error))
@@ -530,7 +546,7 @@ impl Steps<'_> {
         limit: usize,
     ) -> Answered<Vec<Row>> {
         let direction = if reverse { Direction::Reverse } else { Direction::Forward };
-        let mut scan = StepScan::new(id, range, (direction, limit), &self.emptied);
+        let mut scan = StepScan::new(id, range, (direction, limit), self.written());
         let mut bytes = 0;
         // More would be refused as "busy", and sent again. These are enough to be too large.
         while bytes <= ANSWER_BYTES_MAX
@@ -564,7 +580,7 @@ impl Steps<'_> {
                 let has_enough = count >= page || rows.len() >= scan.wanted();
                 last = reached.filter(|_| has_enough || bytes > ANSWER_BYTES_MAX);
             }
-            scan.add_page(rows, last.as_ref(), &self.writes, &mut self.emptied);
+            scan.add_page(rows, last.as_ref(), self.written());
         }
         let (rows, read) = scan.end();
         self.reads.add_scanned(id, &read);

@@ -175,8 +175,10 @@ impl Gateway {
         if asked.key.is_empty() {
             return self.ask_first(head, asked).await;
         }
-        let none = || Ok(Response::new(GetResponse::default()));
-        let Some(rows) = self.find_lifetimes().await? else { return none() };
+        let none = |at: Timestamp| {
+            Ok(Response::new(GetResponse { read_ts: at.raw(), ..Default::default() }))
+        };
+        let Some(rows) = self.find_lifetimes().await? else { return none(self.now(head).await?) };
         // The rights of a user were checked for KEYSPACE/KEY, and not for a row as it is stored.
         let is_user = matches!(head.caller, crate::identity::Caller::User { .. });
         if asked.route.is_some_and(|route| route.shard != 0) && !is_user {
@@ -184,11 +186,11 @@ impl Gateway {
         }
         let (keyspace, key) = lifetimes::named_key(&asked.key).map_err(|error| failed(&error))?;
         let id = self.keyspace(keyspace).await?;
-        // A key that is too long for a lifetime has none.
-        let Ok(key) = check_key(key).map(|()| id.encode(key)) else { return none() };
         let read_ts = self.now(head).await?;
+        // A key that is too long for a lifetime has none.
+        let Ok(key) = check_key(key).map(|()| id.encode(key)) else { return none(read_ts) };
         let given = self.given(head, &key, read_ts).await?;
-        let Some(given) = given.filter(|it| it.is_current) else { return none() };
+        let Some(given) = given.filter(|it| it.is_current) else { return none(read_ts) };
         let now = self.lifetimes_now(head).await?;
         let left_ms = if let Some(due_ms) = now.third_row_ms(given.until_ms)
             && self.is_third_row(head, (due_ms, &key), &given, now, read_ts).await?

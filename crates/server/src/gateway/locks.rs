@@ -17,9 +17,10 @@ use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holm::{Conflict, Error, KeyspaceName, Touched, TxnId};
-use protocol::error::{to_status, with_cycle};
+use protocol::error::{kind_of, to_status, with_cycle};
 use protocol::ids;
 use protocol::v1::database_server::Database;
+use protocol::v1::error::Kind;
 use protocol::v1::{
     Anchor, CheckRequest, KeepAliveRequest, KeepAliveResponse, Keys, LockKeysRequest,
     LockKeysResponse, LockedRange, MaybeValue, ReadSet, RollbackRequest, RunningTransaction,
@@ -408,6 +409,17 @@ impl Gateway {
             let gateway = self.clone();
             // If a call fails, the locks end with their lease.
             tokio::spawn(async move { gateway.rollback(Head::default().with(rollback(id))).await });
+        }
+    }
+
+    /// The same after a commit that will never be taken, as a single server does. It may have
+    /// reached none of its shards.
+    pub(super) fn release_if_refused(&self, id: Option<protocol::v1::TxnId>, refusal: &Status) {
+        if let Some(Kind::Invalid(_) | Kind::TooLarge(_) | Kind::NoSuchKeyspace(_)) =
+            kind_of(refusal)
+        {
+            self.note_locks(id);
+            self.release(txn_id(id));
         }
     }
 

@@ -20,6 +20,12 @@ const LOST_AFTER: Duration = Duration::from_secs(3);
 pub(crate) struct Gaps(Mutex<Option<(Vec<KeyRange>, Instant)>>);
 
 impl Gaps {
+    /// Takes those of a new map: a gap that closes and opens again is new.
+    pub(super) fn follow(&self, gaps: impl FnOnce() -> Vec<KeyRange>) {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(known, _)| *known != gaps());
+    }
+
     fn have_lasted(&self, gaps: Vec<KeyRange>, now: Instant) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|(known, _)| *known != gaps);
@@ -52,5 +58,9 @@ mod tests {
         };
         assert_eq!([lasted("z", 0), lasted("z", 2), lasted("z", 3)], [false, false, true]);
         assert_eq!([lasted("m", 4), lasted("m", 6), lasted("m", 7)], [false, false, true]);
+        gaps.follow(|| vec![("a".."m").into()]);
+        assert!(lasted("m", 8));
+        gaps.follow(Vec::new);
+        assert!(!lasted("m", 9));
     }
 }

@@ -54,8 +54,9 @@ use futures_util::{FutureExt, StreamExt};
 use holm::Error;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use node::{Node, NodeId};
-use protocol::error::{from_status, in_shard, to_status};
+use protocol::error::{from_status, in_shard, kind_of, to_status};
 use protocol::v1;
+use protocol::v1::error::Kind;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -251,6 +252,11 @@ async fn unless_silent<M: Asked>(
     timeout(SILENT_AFTER, asked).await.ok()?.ok()?
 }
 
+/// Returns true if a shard has got a call, and does not take it.
+fn is_refusal(status: &Status) -> bool {
+    matches!(kind_of(status), Some(Kind::Invalid(_) | Kind::Busy(_)))
+}
+
 /// Returns the refusal of a call for a shard without a leader.
 fn not_led(shard: u64) -> Status {
     no_leader(format!("no node leads shard {shard} now: ask again, and see `holm cluster`"))
@@ -279,7 +285,9 @@ impl Gateway {
         (names, lockers): (Arc<Names>, Arc<Lockers>),
         split_at: Timestamp,
     ) -> Gateway {
-        Gateway { node, host, map: Arc::new(Map::new(shards)), names, lockers, split_at }
+        let map = Arc::new(Map::new(shards));
+        host.gaps.follow(|| map.gaps());
+        Gateway { node, host, map, names, lockers, split_at }
     }
 
     /// Checks the caller's rights for everything that a call touches, before anything happens. The
@@ -462,7 +470,8 @@ impl Gateway {
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
     /// must not hold up the others. Each node gets it once, and gives each shard that it leads what
     /// `share_of` returns. The answers of those come with the numbers of their shards. Without any
-    /// answer, a shard without a leader makes it fail, unless it `skips_unled`.
+    /// answer, a shard without a leader makes it fail, unless it `skips_unled`. A refusal of the
+    /// request itself, or for lack of room, always does.
     async fn ask_any<M: Asked>(
         &self,
         head: &Head,
@@ -500,6 +509,7 @@ impl Gateway {
         for (shard, answer) in here.into_iter().chain(there) {
             match answer {
                 Ok(answer) => answers.push((shard, answer.into_inner())),
+                Err(status) if is_refusal(&status) => return Err(status),
                 Err(status) => failed = Some(status),
             }
         }

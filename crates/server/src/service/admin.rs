@@ -71,15 +71,16 @@ impl Admin for Service {
     ) -> Answered<Response<v1::CheckpointResponse>> {
         let (request, call) = self.enter(Operation::Checkpoint, Needs::New, request)?;
         let mut call = self.confirmed(call).await?;
-        let directory = request.directory.clone();
+        // It goes on to its end, or to a clean failure, if the client leaves: so it logs itself.
+        let directory = request.directory;
         let made = match self.db.is_part() {
             true => {
-                // Goes on to its end, or to a clean failure, if the client leaves.
                 let memory_bytes = self.db.stats().engine.memory_budget_bytes;
                 let options = holm::Options::new().retention(self.db.retention());
                 let options = options.memory(memory_bytes.min(COPY_MEMORY_BYTES_MAX));
+                let copy = copy_to(self.host.clone(), directory.clone().into(), options);
                 let copying =
-                    tokio::spawn(copy_to(self.host.clone(), request.directory.into(), options));
+                    tokio::spawn(async move { copy.await.inspect(|it| log_copy(&directory, it)) });
                 match copying.await.map_err(|error| Status::internal(error.to_string())).flatten() {
                     Ok(made) => Ok(made),
                     Err(status) => return call.end_with(Err(status)),
@@ -87,15 +88,12 @@ impl Admin for Service {
             }
             false => {
                 let db = self.db.clone();
-                self.run_blocking(&mut call, move || db.checkpoint(request.directory)).await
+                let copy = move || db.checkpoint(&directory).inspect(|it| log_copy(&directory, it));
+                self.run_blocking(&mut call, copy).await
             }
         };
         // A copy of several shards is made of rows that were read.
         let may_be_damaged = !self.db.is_part() && self.knows_damage();
-        if let Ok(made) = &made {
-            let moment = made.timestamp.to_string();
-            tracing::info!(event = "checkpoint", directory, moment, "a copy was made here");
-        }
         self.end_work(
             call,
             made.map(|made| v1::CheckpointResponse {
@@ -318,4 +316,9 @@ pub(crate) fn to_verified(verified: &holm::Verified) -> v1::VerifyResponse {
         log_records: verified.log_records,
         log_segments: verified.log_segments,
     }
+}
+
+fn log_copy(directory: &str, made: &holm::Checkpoint) {
+    let moment = made.timestamp.to_string();
+    tracing::info!(event = "checkpoint", directory, moment, "a copy was made here");
 }

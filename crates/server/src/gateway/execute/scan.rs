@@ -6,20 +6,28 @@
 //!   returned       │   4   6 │
 //! ```
 //!
-//! Only the writes among the keys of those pages are looked at. A page begins behind the keys that
+//! Only the puts among the keys of those pages are looked at. A page begins behind the keys that
 //! earlier scans have found deleted, so a batch that takes rows from a queue reads each about once.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
-use transaction::{Direction, Emptied, WriteSet};
+use transaction::{Direction, Emptied};
 
 /// A key of the user, and its value.
 pub(super) type Row = (Bytes, Bytes);
 
-/// The ranges that the steps have emptied. The buckets of a hashed keyspace count as one range.
+/// What the steps have written, as scans need it. The buckets of a hashed keyspace count as one.
 #[derive(Default)]
-pub(super) struct EmptiedKeys(Emptied);
+pub(super) struct Written {
+    /// The ranges that they have emptied.
+    emptied: Emptied,
+    /// The rows that they have put. Among all writes, each scan would pass the deletes again.
+    puts: BTreeMap<Bytes, Bytes>,
+}
 
 /// All steps read at one timestamp, so any one can stand for it.
 const READ_TS: Timestamp = Timestamp::ZERO;
@@ -28,22 +36,50 @@ fn without_buckets(id: KeyspaceId) -> KeyspaceId {
     KeyspaceId(id.number())
 }
 
-impl EmptiedKeys {
-    /// Records that a step puts a row.
-    pub(super) fn note_put(&mut self, id: KeyspaceId, key: &[u8]) {
-        self.0.cut(&without_buckets(id).encode(key));
+impl Written {
+    /// Records that a step puts a row, or deletes it.
+    pub(super) fn note(&mut self, id: KeyspaceId, key: &[u8], value: Option<&Bytes>) {
+        let key = Bytes::from(without_buckets(id).encode(key));
+        match value {
+            Some(value) => {
+                self.emptied.cut(&key);
+                self.puts.insert(key, value.clone());
+            }
+            None => drop(self.puts.remove(&key)),
+        }
+    }
+
+    /// Returns the first `limit` rows that steps have put in a range.
+    fn first_puts(
+        &self,
+        id: KeyspaceId,
+        keys: &KeyRange,
+        way: Direction,
+        limit: usize,
+    ) -> Vec<Row> {
+        let keys = without_buckets(id).range(keys);
+        if keys.is_empty() {
+            return Vec::new();
+        }
+        let end = keys.end.map_or(Bound::Unbounded, Bound::Excluded);
+        let puts = self.puts.range((Bound::Included(keys.start), end));
+        let puts = puts.map(|(key, value)| (key::user_key(key), value.clone()));
+        match way {
+            Direction::Forward => puts.take(limit).collect(),
+            Direction::Reverse => puts.rev().take(limit).collect(),
+        }
     }
 
     /// Records the first row of a range, or that it has none.
     fn note_first(&mut self, id: KeyspaceId, keys: &KeyRange, way: Direction, first: Option<&Row>) {
         let id = without_buckets(id);
         let first = first.map(|(key, _)| id.encode(key));
-        self.0.add(&id.range(keys), way, READ_TS, first.as_deref());
+        self.emptied.add(&id.range(keys), way, READ_TS, first.as_deref());
     }
 
     /// Returns a range without the emptied keys at its beginning; `None` if that leaves none.
     fn skip(&self, id: KeyspaceId, keys: KeyRange, way: Direction) -> Option<KeyRange> {
-        match self.0.rest_of(&without_buckets(id).range(&keys), way, READ_TS) {
+        match self.emptied.rest_of(&without_buckets(id).range(&keys), way, READ_TS) {
             Some(rest) => (!rest.is_empty()).then(|| key::user_range(&rest)),
             None => Some(keys),
         }
@@ -67,9 +103,9 @@ impl StepScan {
         id: KeyspaceId,
         range: KeyRange,
         (direction, limit): (Direction, usize),
-        emptied: &EmptiedKeys,
+        written: &Written,
     ) -> StepScan {
-        let unread = emptied.skip(id, range.clone(), direction);
+        let unread = written.skip(id, range.clone(), direction);
         StepScan { id, range, direction, limit, unread, page: limit, rows: Vec::new() }
     }
 
@@ -89,22 +125,21 @@ impl StepScan {
         &mut self,
         mut rows: Vec<Row>,
         last: Option<&Bytes>,
-        writes: &WriteSet,
-        emptied: &mut EmptiedKeys,
+        written: &mut Written,
     ) {
         let Some(unread) = self.unread.take() else { return };
         let (covered, rest) = cut(unread, last, self.direction);
         self.page = self.page.saturating_mul(2);
         let wanted = self.wanted();
-        rows.extend(first_puts(writes, self.id, &covered, self.direction, wanted));
+        rows.extend(written.first_puts(self.id, &covered, self.direction, wanted));
         rows.sort_by(|(one, _), (next, _)| match self.direction {
             Direction::Forward => one.cmp(next),
             Direction::Reverse => next.cmp(one),
         });
-        emptied.note_first(self.id, &covered, self.direction, rows.first());
+        written.note_first(self.id, &covered, self.direction, rows.first());
         self.rows.extend(rows.into_iter().take(wanted));
         let rest = rest.filter(|rest| !rest.is_empty());
-        self.unread = rest.and_then(|rest| emptied.skip(self.id, rest, self.direction));
+        self.unread = rest.and_then(|rest| written.skip(self.id, rest, self.direction));
     }
 
     /// Returns the rows, and the keys that count as read.
@@ -124,29 +159,10 @@ fn cut(keys: KeyRange, last: Option<&Bytes>, direction: Direction) -> (KeyRange,
     if direction == Direction::Forward { (lower, Some(upper)) } else { (upper, Some(lower)) }
 }
 
-/// Returns the first `limit` rows that steps have put in a range, of each bucket.
-fn first_puts(
-    writes: &WriteSet,
-    id: KeyspaceId,
-    range: &KeyRange,
-    direction: Direction,
-    limit: usize,
-) -> Vec<Row> {
-    let mut rows = Vec::new();
-    for keys in id.ranges(range).filter(|_| !writes.is_empty()) {
-        let next = |passed: Option<&Bytes>| writes.next_in(&keys, direction, passed);
-        let written = std::iter::successors(next(None), |(key, _)| next(Some(key)));
-        let puts = written.filter_map(|(key, value)| Some((key::user_key(key), value.clone()?)));
-        rows.extend(puts.take(limit));
-    }
-    rows
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use env::random::SeededRandom;
+    use transaction::WriteSet;
 
     use super::*;
 
@@ -156,7 +172,7 @@ mod tests {
         stored: BTreeMap<Bytes, Bytes>,
         seen: BTreeMap<Bytes, Bytes>,
         writes: WriteSet,
-        emptied: EmptiedKeys,
+        written: Written,
         rows_read: usize,
     }
 
@@ -175,27 +191,27 @@ mod tests {
     impl Batch {
         fn new(id: KeyspaceId, keys: impl Iterator<Item = u64>) -> Batch {
             let stored: BTreeMap<_, _> = keys.map(|it| (key(it), Bytes::from("stored"))).collect();
-            let (writes, emptied) = Default::default();
-            Batch { id, seen: stored.clone(), stored, writes, emptied, rows_read: 0 }
+            let (writes, written) = Default::default();
+            Batch { id, seen: stored.clone(), stored, writes, written, rows_read: 0 }
         }
 
         fn write(&mut self, key: Bytes, value: Option<Bytes>) {
             self.writes.write(self.id.encode(&key).into(), value.clone()).unwrap();
             self.seen.remove(&key);
+            self.written.note(self.id, &key, value.as_ref());
             if let Some(value) = value {
-                self.emptied.note_put(self.id, &key);
                 self.seen.insert(key, value);
             }
         }
 
         fn scan(&mut self, range: KeyRange, how: (Direction, usize)) -> Vec<Row> {
-            let mut scan = StepScan::new(self.id, range.clone(), how, &self.emptied);
+            let mut scan = StepScan::new(self.id, range.clone(), how, &self.written);
             while let Some((keys, page)) = scan.next_page() {
                 let mut rows = first(&self.stored, &keys, (how.0, page));
                 self.rows_read += rows.len();
                 let last = rows.last().filter(|_| rows.len() == page).map(|(key, _)| key.clone());
                 rows.retain(|(key, _)| !self.writes.contains(&self.id.encode(key)));
-                scan.add_page(rows, last.as_ref(), &self.writes, &mut self.emptied);
+                scan.add_page(rows, last.as_ref(), &mut self.written);
             }
             let (rows, read) = scan.end();
             assert_eq!(rows, first(&self.seen, &range, how), "{range:?} {how:?}");
