@@ -280,6 +280,7 @@ impl Remote {
         }
         pending.note_absence(&failed);
         if matches!(failed, Meaning::Unsent(_)) {
+            node.set_absent(true);
             // Also for the next call, if this one has no time left.
             self.nodes.turn_to(Whom::Next, node);
         }

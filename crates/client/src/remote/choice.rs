@@ -32,7 +32,7 @@ const ELECTION_TIME: Duration = Duration::from_secs(1);
 /// Time without a failure after which the next one begins that anew.
 const CALM_TIME: Duration = Duration::from_secs(10);
 
-/// How long new calls keep away from a server that has failed, if another one answers.
+/// How long new calls keep away from a server that was absent, if another one answers.
 const AVOIDED_TIME: Duration = Duration::from_secs(15);
 
 /// All known servers.
@@ -159,7 +159,7 @@ impl Nodes {
     /// servers in turn, and take seconds for each one that is gone: the others need not go along.
     pub(crate) fn for_first_attempt(&self) -> Arc<Node> {
         let node = self.for_call();
-        if is_known(&node) || !node.failed_within(AVOIDED_TIME) {
+        if is_known(&node) || !node.absent_within(AVOIDED_TIME) {
             return node;
         }
         self.state().all.iter().find(|other| is_known(other)).cloned().unwrap_or(node)
@@ -275,12 +275,14 @@ mod tests {
 
     /// While a shard had lost two of its machines, the calls for all others waited for those.
     #[tokio::test(start_paused = true)]
-    async fn new_calls_pass_a_server_that_has_failed_if_another_one_answers() {
+    async fn new_calls_pass_an_absent_server_if_another_one_answers() {
         let nodes = after(["b"]);
         let first = || nodes.for_first_attempt().address.clone();
+        nodes.at("a").unwrap().is_known.store(true, Ordering::Release);
+        // One that has only lost a call is greeted again.
         nodes.in_use().has_failed();
         assert_eq!(first(), "b");
-        nodes.at("a").unwrap().is_known.store(true, Ordering::Release);
+        nodes.in_use().set_absent(true);
         assert_eq!((first(), &*nodes.for_call().address), ("a".into(), "b"));
         tokio::time::advance(AVOIDED_TIME).await;
         assert_eq!(first(), "b");

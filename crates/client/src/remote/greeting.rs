@@ -106,6 +106,7 @@ impl Remote {
         // that were not synced. It would refuse ids from its future.
         self.heard(hello.now);
         self.newest.store(hello.now, Ordering::Relaxed);
+        node.set_absent(false);
         node.is_known.store(true, Ordering::Release);
         Ok(())
     }

@@ -69,6 +69,8 @@ pub(crate) struct Node {
     pub(crate) is_known: Arc<AtomicBool>,
     /// When a call to the server was last lost or not answered.
     failed_at: Mutex<Option<Instant>>,
+    /// When it has last failed to answer a greeting, unless it has answered one since.
+    absent_at: Mutex<Option<Instant>>,
     /// When the first and the last greeting have begun since one has ended.
     greetings: Mutex<Option<(Instant, Instant)>>,
     /// Whether its port has taken the last connection that only asked that, and when.
@@ -158,6 +160,7 @@ impl Node {
             turn: AtomicUsize::new(0),
             is_known,
             failed_at: Mutex::default(),
+            absent_at: Mutex::default(),
             greetings: Mutex::default(),
             probed: tokio::sync::Mutex::default(),
         }))
@@ -173,6 +176,18 @@ impl Node {
     pub(crate) fn failed_within(&self, time: Duration) -> bool {
         let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
         failed_at.is_some_and(|failed_at| failed_at.elapsed() < time)
+    }
+
+    /// Records whether the server could not even be greeted.
+    pub(super) fn set_absent(&self, is_absent: bool) {
+        *self.absent_at.lock().unwrap_or_else(PoisonError::into_inner) =
+            is_absent.then(Instant::now);
+    }
+
+    /// Returns true if it was absent within the given time.
+    pub(super) fn absent_within(&self, time: Duration) -> bool {
+        let absent_at = *self.absent_at.lock().unwrap_or_else(PoisonError::into_inner);
+        absent_at.is_some_and(|at| at.elapsed() < time)
     }
 
     /// Returns true if its port accepts connections. Calls that have failed together ask once.
