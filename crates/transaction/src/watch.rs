@@ -29,7 +29,6 @@ use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use storage::ReadPin;
 use storage::sync::{Ordering, lock, wait};
-use storage::wal::Lsn;
 
 use self::queue::Missing;
 pub(crate) use self::queue::WatchQueue;
@@ -56,8 +55,6 @@ pub struct Watch {
     position: Timestamp,
     /// Read from the history, not yet delivered.
     backlog: Backlog,
-    /// A later position, and how far the log has to be confirmed before no crash takes it back.
-    unconfirmed: Option<(Timestamp, Lsn)>,
 }
 
 /// Ends a feed from another thread.
@@ -93,8 +90,7 @@ impl Watch {
         let queue = Arc::new(WatchQueue::new(range, user_keys, pin.clone(), room));
         let (told, visible) = shard.sequencer().watch(queue.clone());
         let position = after.unwrap_or(visible);
-        let (backlog, unconfirmed) = (Backlog::default(), None);
-        let watch = Watch { shard: shard.clone(), queue, position, backlog, unconfirmed };
+        let watch = Watch { shard: shard.clone(), queue, position, backlog: Backlog::default() };
         let through = if cfg!(mutant = "watches_skip_held_commits") { told } else { visible };
         watch.leave_for_later(&pin, through);
         Ok(watch)
@@ -179,18 +175,15 @@ impl Watch {
         self.position()
     }
 
-    /// The same, but not past commits that a crash can take back. If there are such, a later call
-    /// goes as far as this one would have.
+    /// The same, but not past commits that a crash can take back.
     pub fn skip_confirmed(&mut self) {
-        let found = (self.quiet_until(), self.shard.log().end());
-        let confirmed = self.shard.log().confirmed();
-        let earlier = self.unconfirmed.take();
-        for (quiet, end) in earlier.into_iter().chain([found]) {
-            match end <= confirmed {
-                true => self.position = self.position.max(quiet),
-                false => _ = self.unconfirmed.get_or_insert((quiet, end)),
-            }
-        }
+        let (quiet, log) = (self.quiet_until(), self.shard.log());
+        let (end, confirmed) = (log.end(), log.confirmed());
+        let safe = match end <= confirmed {
+            true => quiet,
+            false => quiet.min(self.shard.sequencer().last_within(confirmed)),
+        };
+        self.position = self.position.max(safe);
     }
 
     /// Returns a timestamp up to which all changes were taken.

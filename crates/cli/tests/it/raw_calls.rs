@@ -227,14 +227,18 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
 
         // Locks stayed for their lease if another node settled their transaction, or refused its
         // commit before a shard saw that.
-        let address = Endpoint::from_shared(format!("http://{}", nodes[1].address)).unwrap();
-        let mut other = DatabaseClient::new(address.connect().await.unwrap());
+        let connect = async |number: u64| {
+            let address = format!("http://{}", nodes[number as usize - 1].address);
+            DatabaseClient::new(Endpoint::from_shared(address).unwrap().connect().await.unwrap())
+        };
+        let led_by = leaders(&bed, &nodes[0], 2);
+        let (mut other, mut locking) = (connect(led_by[0]).await, connect(led_by[1]).await);
         let locker = |nonce| Some(v1::TxnId { start, home: home_of_client(8), nonce });
         for nonce in 1..=3 {
             let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec!["s".into()] }];
             let (id, lease_ms) = (locker(nonce), 3_600_000);
             let lock = v1::LockKeysRequest { id, keys, lease_ms, ..Default::default() };
-            let locked = patiently(async || client.lock_keys(lock.clone()).await);
+            let locked = patiently(async || locking.lock_keys(lock.clone()).await);
             timeout(Duration::from_secs(8), locked).await.expect("the lock is free").unwrap();
             if nonce == 2 {
                 let writes = vec![v1::Write { key: "k".into(), value: None }];

@@ -171,9 +171,10 @@ fn a_wait_that_finds_nothing_moves_the_position() {
         txn.put(&space, "b", "2").unwrap();
         txn.commit().unwrap()
     };
-    let first = unsynced();
+    unsynced();
     assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
     assert_eq!(watch.position(), quiet);
+    let first = unsynced();
     db.sync().unwrap();
     unsynced();
     assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);

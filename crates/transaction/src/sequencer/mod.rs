@@ -507,6 +507,14 @@ impl Sequencer {
         (order.told(watch, visible), visible)
     }
 
+    /// Returns the timestamp of the last commit that ends by a position of the log; zero if it is
+    /// not remembered.
+    pub(crate) fn last_within(&self, position: Lsn) -> Timestamp {
+        let order = lock(&self.order);
+        let count = order.commits.partition_point(|listed| listed.commit.end <= position);
+        count.checked_sub(1).map_or(Timestamp::ZERO, |last| order.commits[last].ts)
+    }
+
     /// Returns the memory of the remembered commits and its upper bound, in bytes.
     pub(crate) fn remembered(&self) -> (usize, usize) {
         let order = lock(&self.order);
