@@ -352,6 +352,11 @@ impl Node {
         self.shared.term()
     }
 
+    /// Returns true if this node is known not to reach another one that runs.
+    pub fn has_broken_link(&self) -> bool {
+        self.shared.placement().broken_links().ends().any(|end| end == self.shared.node)
+    }
+
     /// Returns true if all nodes understand a commit of the etcd API with several puts of a key.
     pub fn allows_etcd_overwrites(&self) -> bool {
         self.shared.version() >= cluster::ETCD_OVERWRITES

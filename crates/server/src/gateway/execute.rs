@@ -162,7 +162,7 @@ impl Gateway {
         let is_scan = |it: &v1::Operation| matches!(it.action, Some(Action::Scan(_)));
         let touches_all = writes_any && !asked.operations.iter().any(is_scan);
         if touches_all {
-            self.map.check_ways(shards)?;
+            self.check_ways(shards)?;
         }
         if let Some(refusal) = too_wide(shards.len()).filter(|_| touches_all) {
             return self.refuse(head, &asked, refusal, call).await;
@@ -208,7 +208,7 @@ impl Gateway {
                 drop(executed);
                 return gateway.refuse(head, &asked, refusal, call).await;
             }
-            gateway.map.check_ways(&touched)?;
+            gateway.check_ways(&touched)?;
         }
         check_label(Some(&asked.label)).map_err(|error| to_status(&error))?;
         let id = named(asked.id).map_err(|error| to_status(&error))?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use base::{KeyRange, KeyspaceId};
 use bytes::Bytes;
 use holm::Error;
+use protocol::THROUGH;
 use protocol::error::to_status;
 use protocol::v1::LedShard;
 use tonic::Response;
@@ -111,7 +112,26 @@ impl Map {
         Err(no_leader(format!("shard {}: {why}", shard.place.shard)))
     }
 
-    /// The same for a commit in several shards, which also needs the time of the first one.
+    /// Refuses a call for a shard without a known leader at the end of a broken link, and names the
+    /// first leader. One may have been elected that this node has never heard.
+    pub(super) fn check_is_led(
+        &self,
+        shard: &Shard,
+        has_broken_link: impl FnOnce() -> bool,
+    ) -> Answered<()> {
+        let first = || self.shards.first()?.way().filter(|first| !first.is_lost());
+        if let At::Nowhere = shard.at
+            && let Some(first) = first()
+            && has_broken_link()
+        {
+            let (shard, through) = (shard.place.shard, first.address());
+            let why = format!("this node has a broken link, and knows no leader of shard {shard}");
+            return Err(no_leader(format!("{why} (see `holm cluster`){THROUGH}{through}")));
+        }
+        Ok(())
+    }
+
+    /// As [`Map::check_way`] for a commit in several shards, which also needs the time of the first one.
     pub(super) fn check_ways(&self, shards: &[&Shard]) -> Answered<()> {
         shards.iter().copied().chain(self.shards.first()).try_for_each(|it| self.check_way(it))
     }
@@ -310,6 +330,19 @@ mod tests {
         assert_eq!([0, 1, 2].map(|at| leaders[at].is_lost()), [true, false, true]);
     }
 
+    /// The API of etcd stood still there for as long as the link was broken.
+    #[tokio::test]
+    async fn a_node_that_cannot_hear_the_leader_of_a_shard_names_the_first_one() {
+        let (_ports, leaders): (Vec<_>, Vec<_>) = (0..2).map(|_| Leader::silent()).unzip();
+        let map = led_by(&leaders);
+        let [_, led, unled] = [0, 1, 2].map(|at| &map.shards[at]);
+        assert!(
+            map.check_is_led(led, || true).is_ok() && map.check_is_led(unled, || false).is_ok()
+        );
+        let refusal = map.check_is_led(unled, || true).unwrap_err();
+        assert_eq!(refusal.message().split(THROUGH).nth(1), Some(leaders[0].address()));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_call_for_a_lost_leader_is_sent_to_a_node_that_may_reach_it() {
         let (_ports, leaders): (Vec<_>, Vec<_>) = (0..3).map(|_| Leader::silent()).unzip();
@@ -317,7 +350,7 @@ mod tests {
         let [first, second, third] = [0, 1, 2].map(|at| &map.shards[at]);
         let better = |checked: Answered<()>| {
             let refusal = checked.err()?;
-            Some(refusal.message().split(protocol::THROUGH).nth(1).unwrap_or("").to_string())
+            Some(refusal.message().split(THROUGH).nth(1).unwrap_or("").to_string())
         };
         let wait = || tokio::time::sleep(std::time::Duration::from_secs(3));
         leaders[1].doubt();

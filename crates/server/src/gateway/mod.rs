@@ -408,8 +408,17 @@ impl Gateway {
             At::There(_) => {
                 Err(unanswered(no_leader("another node leads the shard now: ask again".into())))
             }
-            At::Nowhere => Err(unanswered(not_led(shard.place.shard))),
+            At::Nowhere => {
+                self.map.check_is_led(shard, || self.node.has_broken_link()).map_err(unanswered)?;
+                Err(unanswered(not_led(shard.place.shard)))
+            }
         }
+    }
+
+    /// Refuses a commit in several shards if this node cannot reach the leader of one.
+    fn check_ways(&self, shards: &[&Shard]) -> Answered<()> {
+        self.map.check_ways(shards)?;
+        shards.iter().try_for_each(|it| self.map.check_is_led(it, || self.node.has_broken_link()))
     }
 
     /// Answers a call to a shard that this node leads.

@@ -158,7 +158,7 @@ impl Gateway {
         call: &mut Call,
     ) -> Answered<Response<v1::CommitResponse>> {
         named(asked.id).map_err(|error| to_status(&error))?;
-        self.map.check_ways(shards)?;
+        self.check_ways(shards)?;
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, of_writes(&asked.writes));
         let anchor = anchor.await?;
         if asked.has_locks {
