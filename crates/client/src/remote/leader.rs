@@ -103,8 +103,13 @@ impl Remote {
     /// Sends calls to an address from now on, wherever they have gone meanwhile: the refused ones
     /// try the next server, which may be cut off, too. Returns false if it cannot be reached.
     async fn take_detour(&self, address: &str) -> bool {
-        let node = self.reach(address, DETOUR_RETRY_AFTER).await;
-        node.map(|node| self.nodes.turn_to_detour(node)).is_some()
+        let Some(node) = self.reach(address, DETOUR_RETRY_AFTER).await else { return false };
+        if !self.nodes.is_first(&node) {
+            // A server in this process is the one that cannot pass the calls on.
+            node.make_direct();
+        }
+        self.nodes.turn_to_detour(node);
+        true
     }
 
     /// Returns the server at an address if it responds, unless it has failed within `pause`.

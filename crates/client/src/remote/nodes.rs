@@ -67,6 +67,8 @@ pub(crate) struct Node {
     turn: AtomicUsize,
     /// True once the server was seen to serve the right database, until a connection to it ends.
     pub(crate) is_known: Arc<AtomicBool>,
+    /// True if calls take its connections although there is a server in this process.
+    is_direct: AtomicBool,
     /// When a call to the server was last lost or not answered.
     failed_at: Mutex<Option<Instant>>,
     /// When it has last failed to answer a greeting, unless it has answered one since.
@@ -159,6 +161,7 @@ impl Node {
             options: options.clone(),
             turn: AtomicUsize::new(0),
             is_known,
+            is_direct: AtomicBool::new(false),
             failed_at: Mutex::default(),
             absent_at: Mutex::default(),
             greetings: Mutex::default(),
@@ -245,7 +248,13 @@ impl Node {
     /// Returns the way to a server in this process, if calls can take it now. That also stands in
     /// for the leaders that answers have named: it passes calls on to them.
     fn local(&self) -> Option<&Arc<dyn LocalServer>> {
-        self.options.local.as_ref().filter(|server| server.is_open())
+        let server = self.options.local.as_ref().filter(|server| server.is_open());
+        server.filter(|_| !self.is_direct.load(Ordering::Relaxed))
+    }
+
+    /// Has no server in this process stand in for this one any more.
+    pub(super) fn make_direct(&self) {
+        self.is_direct.store(true, Ordering::Relaxed);
     }
 
     /// Returns the way for a scan or a watch, which must hold the lease while it is open.

@@ -2,6 +2,9 @@
 
 use std::assert_matches;
 
+use protocol::local::{Later, LocalServer, Opened};
+use protocol::v1::numbered_answer::Answer;
+
 use super::*;
 
 /// Returns the error of opening a database at a port where `serve` handles each connection.
@@ -253,6 +256,46 @@ async fn a_client_with_one_address_goes_to_the_node_that_a_refusal_names() {
         })
     });
     assert_eq!(asked.await.unwrap(), other);
+}
+
+/// A server in this process that refuses each call, and names another one.
+struct CutOff(String);
+
+impl LocalServer for CutOff {
+    fn is_open(&self) -> bool {
+        true
+    }
+
+    fn leads(&self, _: &str) -> bool {
+        true
+    }
+
+    fn doubt(&self, _: &str) {}
+
+    fn ask(&self, _: v1::numbered_call::Call) -> Later<(Answer, Option<v1::LedShard>)> {
+        let what = format!("no answer{}{}", protocol::THROUGH, self.0);
+        let kind = v1::error::Kind::NotLeader(v1::NotLeader::default());
+        let refusal = protocol::error::status(Code::Unavailable, what, kind);
+        Box::pin(std::future::ready((Answer::Failure(protocol::calls::to_failure(&refusal)), None)))
+    }
+
+    fn watch(&self, _: v1::WatchRequest) -> Later<Opened<v1::WatchResponse>> {
+        unreachable!("the test has no watch")
+    }
+
+    fn scan(&self, _: v1::ScanRequest) -> Later<Opened<v1::ScanResponse>> {
+        unreachable!("the test has no scan")
+    }
+}
+
+/// That server stood in for the node that it had named, so the API of etcd never got past it.
+#[tokio::test]
+async fn a_detour_does_not_lead_through_the_server_in_this_process() {
+    let other = start(ServerOptions::new(), 7).await;
+    let local = Arc::new(CutOff(other.address().to_string()));
+    let (_first, remote) = serve(Options::new().local_server(local)).await;
+    let asked = v1::GetRequest { keyspace: "k".into(), key: "a".into(), ..Default::default() };
+    assert_eq!(remote.call("get", |node| node.ask(asked.clone())).await.unwrap().value, None);
 }
 
 /// The client gave that node up if other calls had turned to a further server during its greeting,
