@@ -29,6 +29,7 @@ use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use storage::ReadPin;
 use storage::sync::{Ordering, lock, wait};
+use storage::wal::Lsn;
 
 use self::queue::Missing;
 pub(crate) use self::queue::WatchQueue;
@@ -55,6 +56,8 @@ pub struct Watch {
     position: Timestamp,
     /// Read from the history, not yet delivered.
     backlog: Backlog,
+    /// A later position, and how far the log has to be confirmed before no crash takes it back.
+    unconfirmed: Option<(Timestamp, Lsn)>,
 }
 
 /// Ends a feed from another thread.
@@ -90,7 +93,8 @@ impl Watch {
         let queue = Arc::new(WatchQueue::new(range, user_keys, pin.clone(), room));
         let (told, visible) = shard.sequencer().watch(queue.clone());
         let position = after.unwrap_or(visible);
-        let watch = Watch { shard: shard.clone(), queue, position, backlog: Backlog::default() };
+        let (backlog, unconfirmed) = (Backlog::default(), None);
+        let watch = Watch { shard: shard.clone(), queue, position, backlog, unconfirmed };
         let through = if cfg!(mutant = "watches_skip_held_commits") { told } else { visible };
         watch.leave_for_later(&pin, through);
         Ok(watch)
@@ -183,7 +187,10 @@ impl Watch {
             true => quiet,
             false => quiet.min(self.shard.sequencer().last_within(confirmed)),
         };
-        self.position = self.position.max(safe);
+        // The sequencer may have forgotten all confirmed commits. Then a later call catches up.
+        let earlier = self.unconfirmed.take_if(|(_, end)| *end <= confirmed);
+        self.unconfirmed.get_or_insert((quiet, end));
+        self.position = self.position.max(safe).max(earlier.map_or(safe, |(quiet, _)| quiet));
     }
 
     /// Returns a timestamp up to which all changes were taken.

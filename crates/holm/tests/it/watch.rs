@@ -179,6 +179,12 @@ fn a_wait_that_finds_nothing_moves_the_position() {
     unsynced();
     assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
     assert_eq!(watch.position(), first);
+    // More commits than the database remembers follow the last one on the disk.
+    let waited = db.now();
+    db.sync().unwrap();
+    (0..4200).for_each(|_| _ = unsynced());
+    assert_eq!(watch.next_change_within(Duration::ZERO).unwrap(), None);
+    assert!(watch.position() >= waited);
     let quiet = db.put(&space, "b", "3").unwrap();
     watch.stopper().stop();
     assert_eq!(watch.changes().count(), 0);
