@@ -303,7 +303,10 @@ impl Remote {
 
     /// Returns the node that leads the shard with a key, if it is known and responds.
     pub(super) fn near(&self, keyspace: &str, key: &[u8]) -> Option<Arc<Node>> {
-        self.shards.near(keyspace, key).filter(|node| node.is_known.load(Ordering::Acquire))
+        let near = self.shards.near(keyspace, key)?;
+        // During a detour, the server in this process would only refuse the call again.
+        let is_cut_off = near.local().is_some() && self.nodes.in_use().is_direct();
+        (near.is_known.load(Ordering::Acquire) && !is_cut_off).then_some(near)
     }
 
     /// Makes a call that is safe to repeat.

@@ -57,6 +57,10 @@ const HEADER_BYTES_MAX: u32 = 1 << 20;
 /// How long it holds whether a port takes connections.
 const PROBED_TIME: Duration = Duration::from_secs(1);
 
+/// How long calls go around the server in this process. If its link is still broken then, its next
+/// refusal begins that anew.
+pub(super) const DIRECT_TIME: Duration = Duration::from_secs(60);
+
 /// One server.
 pub(crate) struct Node {
     pub(crate) address: String,
@@ -67,8 +71,8 @@ pub(crate) struct Node {
     turn: AtomicUsize,
     /// True once the server was seen to serve the right database, until a connection to it ends.
     pub(crate) is_known: Arc<AtomicBool>,
-    /// True if calls take its connections although there is a server in this process.
-    is_direct: AtomicBool,
+    /// When it was last named as the way around the server in this process.
+    direct_at: Mutex<Option<Instant>>,
     /// When a call to the server was last lost or not answered.
     failed_at: Mutex<Option<Instant>>,
     /// When it has last failed to answer a greeting, unless it has answered one since.
@@ -161,7 +165,7 @@ impl Node {
             options: options.clone(),
             turn: AtomicUsize::new(0),
             is_known,
-            is_direct: AtomicBool::new(false),
+            direct_at: Mutex::default(),
             failed_at: Mutex::default(),
             absent_at: Mutex::default(),
             greetings: Mutex::default(),
@@ -247,14 +251,18 @@ impl Node {
 
     /// Returns the way to a server in this process, if calls can take it now. That also stands in
     /// for the leaders that answers have named: it passes calls on to them.
-    fn local(&self) -> Option<&Arc<dyn LocalServer>> {
-        let server = self.options.local.as_ref().filter(|server| server.is_open());
-        server.filter(|_| !self.is_direct.load(Ordering::Relaxed))
+    pub(super) fn local(&self) -> Option<&Arc<dyn LocalServer>> {
+        self.options.local.as_ref().filter(|server| server.is_open() && !self.is_direct())
     }
 
-    /// Has no server in this process stand in for this one any more.
+    /// Has no server in this process stand in for this one, for a while.
     pub(super) fn make_direct(&self) {
-        self.is_direct.store(true, Ordering::Relaxed);
+        *self.direct_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(super) fn is_direct(&self) -> bool {
+        let direct_at = *self.direct_at.lock().unwrap_or_else(PoisonError::into_inner);
+        direct_at.is_some_and(|at| at.elapsed() < DIRECT_TIME)
     }
 
     /// Returns the way for a scan or a watch, which must hold the lease while it is open.

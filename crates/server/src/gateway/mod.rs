@@ -409,7 +409,9 @@ impl Gateway {
                 Err(unanswered(no_leader("another node leads the shard now: ask again".into())))
             }
             At::Nowhere => {
-                self.map.check_is_led(shard, || self.node.has_broken_link()).map_err(unanswered)?;
+                // The node that has forwarded a call may have no broken link.
+                let has_broken_link = || !head.was_forwarded() && self.node.has_broken_link();
+                self.map.check_is_led(shard, has_broken_link).map_err(unanswered)?;
                 Err(unanswered(not_led(shard.place.shard)))
             }
         }

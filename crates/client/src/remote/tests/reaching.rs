@@ -296,6 +296,10 @@ async fn a_detour_does_not_lead_through_the_server_in_this_process() {
     let (_first, remote) = serve(Options::new().local_server(local)).await;
     let asked = v1::GetRequest { keyspace: "k".into(), key: "a".into(), ..Default::default() };
     assert_eq!(remote.call("get", |node| node.ask(asked.clone())).await.unwrap().value, None);
+    // The link may have been mended.
+    tokio::time::pause();
+    tokio::time::advance(nodes::DIRECT_TIME).await;
+    assert!(remote.nodes.in_use().local().is_some());
 }
 
 /// The client gave that node up if other calls had turned to a further server during its greeting,
