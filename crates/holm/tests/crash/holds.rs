@@ -286,7 +286,7 @@ fn deletes_before_a_hold_free_a_full_disk() {
         let value: Vec<u8> =
             (0..12_500).flat_map(|_| random.below(u64::MAX).to_le_bytes()).collect();
         let written = db.put(&space, key.to_be_bytes(), value);
-        _ = db.maintain();
+        db.maintain();
         written
     };
     let rows = (0..).take_while(|key| put(*key).is_ok()).count() as u32;
@@ -297,7 +297,7 @@ fn deletes_before_a_hold_free_a_full_disk() {
     db.hold("etcd", held, None).unwrap();
     for _ in 0..20 {
         clock.advance(LONG_MS);
-        _ = db.maintain();
+        db.maintain();
     }
     assert!(disk.allocated_bytes() < 25 << 20, "{:?}", disk.files());
     // The last deletion is newer than the hold.

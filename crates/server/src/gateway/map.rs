@@ -131,7 +131,7 @@ impl Map {
         Ok(())
     }
 
-    /// As [`Map::check_way`] for a commit in several shards, which also needs the time of the first one.
+    /// As [`Map::check_way`] for a commit in several shards, which also needs the first one's time.
     pub(super) fn check_ways(&self, shards: &[&Shard]) -> Answered<()> {
         shards.iter().copied().chain(self.shards.first()).try_for_each(|it| self.check_way(it))
     }
