@@ -10,7 +10,7 @@ use storage::compaction::{CompactionOptions, END_OF_TIME_MS};
 use storage::memtable::Direction;
 use storage::{Compacted, Engine, EngineOptions, Error, MemoryOptions, Result, Value, Visit};
 
-use crate::engine::{PATH, engine, flush, get, load, options, tables, ts, write};
+use crate::engine::{PATH, engine, flush, get, load, options, put, tables, ts, write};
 
 fn engine_with(disk: &SimDisk, options: EngineOptions) -> Arc<Engine> {
     Arc::new(Engine::open(Arc::new(disk.clone()), Path::new(PATH), options).unwrap().0)
@@ -159,4 +159,26 @@ fn a_damaged_table_does_not_keep_others_from_being_compacted() {
     assert!(tables(&disk).len() + 10 < before, "{} of {before}", tables(&disk).len());
     assert!(is_damage(compact(&engine, END_OF_TIME_MS)), "asked for by hand");
     assert!(is_damage(compact(&engine, 60 * 60 * 1000)), "tried again later");
+}
+
+/// The deletions stayed in the memtable until the watermark had moved by ten minutes.
+#[test]
+fn a_tight_disk_has_deletions_flushed_once_the_watermark_stands_behind_them() {
+    for is_tight in [false, true] {
+        let disk = SimDisk::new();
+        let engine = engine(&disk);
+        let mut random = SeededRandom::new(1);
+        let value = Vec::from_iter((0..300 << 10).map(|_| random.below(256) as u8));
+        put(&engine, 1, "large", &value);
+        flush(&engine, 1).unwrap();
+        write(&engine, 2, "large", Value::Tombstone);
+        put(&engine, 3, "hold", b"2");
+        if is_tight {
+            disk.set_capacity_bytes(disk.allocated_bytes() + (1 << 20));
+        }
+        engine.look_after_disk(&|| ());
+        engine.collect(ts(2));
+        let looks = [(); 3].map(|()| engine.keeps_deleted_space(ts(3)).unwrap());
+        assert_eq!(looks, [false, is_tight, false]);
+    }
 }
