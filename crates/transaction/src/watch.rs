@@ -187,10 +187,12 @@ impl Watch {
             true => quiet,
             false => quiet.min(self.shard.sequencer().last_within(confirmed)),
         };
+        self.position = self.position.max(safe);
         // The sequencer may have forgotten all confirmed commits. Then a later call catches up.
-        let earlier = self.unconfirmed.take_if(|(_, end)| *end <= confirmed);
+        if let Some((earlier, _)) = self.unconfirmed.take_if(|(_, end)| *end <= confirmed) {
+            self.position = self.position.max(earlier);
+        }
         self.unconfirmed.get_or_insert((quiet, end));
-        self.position = self.position.max(safe).max(earlier.map_or(safe, |(quiet, _)| quiet));
     }
 
     /// Returns a timestamp up to which all changes were taken.

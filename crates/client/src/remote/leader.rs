@@ -105,7 +105,7 @@ impl Remote {
     async fn take_detour(&self, address: &str) -> bool {
         let Some(node) = self.reach(address, DETOUR_RETRY_AFTER).await else { return false };
         if !self.nodes.is_first(&node) {
-            // A server in this process is the one that cannot pass the calls on.
+            // Or the server in this process would get the calls again, which it has just refused.
             node.make_direct();
         }
         self.nodes.turn_to_detour(node);

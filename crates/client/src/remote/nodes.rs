@@ -54,7 +54,7 @@ const STREAMS_PER_CONNECTION: usize = 100;
 /// client, but older servers sent whole keys.
 const HEADER_BYTES_MAX: u32 = 1 << 20;
 
-/// How long it holds whether a port takes connections.
+/// How long it is remembered whether a port takes connections.
 const PROBED_TIME: Duration = Duration::from_secs(1);
 
 /// How long calls go around the server in this process. If its link is still broken then, its next
@@ -72,15 +72,29 @@ pub(crate) struct Node {
     /// True once the server was seen to serve the right database, until a connection to it ends.
     pub(crate) is_known: Arc<AtomicBool>,
     /// When it was last named as the way around the server in this process.
-    direct_at: Mutex<Option<Instant>>,
+    direct_at: LastTime,
     /// When a call to the server was last lost or not answered.
-    failed_at: Mutex<Option<Instant>>,
+    failed_at: LastTime,
     /// When it has last failed to answer a greeting, unless it has answered one since.
-    absent_at: Mutex<Option<Instant>>,
+    absent_at: LastTime,
     /// When the first and the last greeting have begun since one has ended.
     greetings: Mutex<Option<(Instant, Instant)>>,
     /// Whether its port has taken the last connection that only asked that, and when.
     probed: tokio::sync::Mutex<Option<(bool, Instant)>>,
+}
+
+/// When something has last happened, if it has.
+#[derive(Default)]
+struct LastTime(Mutex<Option<Instant>>);
+
+impl LastTime {
+    fn set(&self, at: Option<Instant>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = at;
+    }
+
+    fn is_within(&self, time: Duration) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < time)
+    }
 }
 
 /// A connection for streamed answers.
@@ -165,9 +179,9 @@ impl Node {
             options: options.clone(),
             turn: AtomicUsize::new(0),
             is_known,
-            direct_at: Mutex::default(),
-            failed_at: Mutex::default(),
-            absent_at: Mutex::default(),
+            direct_at: LastTime::default(),
+            failed_at: LastTime::default(),
+            absent_at: LastTime::default(),
             greetings: Mutex::default(),
             probed: tokio::sync::Mutex::default(),
         }))
@@ -176,25 +190,22 @@ impl Node {
     /// Records that a call to the server was lost or not answered.
     pub(crate) fn has_failed(&self) {
         self.is_known.store(false, Ordering::Release);
-        *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        self.failed_at.set(Some(Instant::now()));
     }
 
     /// Returns true if `has_failed` was called within the given time.
     pub(crate) fn failed_within(&self, time: Duration) -> bool {
-        let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        failed_at.is_some_and(|failed_at| failed_at.elapsed() < time)
+        self.failed_at.is_within(time)
     }
 
     /// Records whether the server could not even be greeted.
     pub(super) fn set_absent(&self, is_absent: bool) {
-        *self.absent_at.lock().unwrap_or_else(PoisonError::into_inner) =
-            is_absent.then(Instant::now);
+        self.absent_at.set(is_absent.then(Instant::now));
     }
 
     /// Returns true if it was absent within the given time.
     pub(super) fn absent_within(&self, time: Duration) -> bool {
-        let absent_at = *self.absent_at.lock().unwrap_or_else(PoisonError::into_inner);
-        absent_at.is_some_and(|at| at.elapsed() < time)
+        self.absent_at.is_within(time)
     }
 
     /// Returns true if its port accepts connections. Calls that have failed together ask once.
@@ -255,14 +266,15 @@ impl Node {
         self.options.local.as_ref().filter(|server| server.is_open() && !self.is_direct())
     }
 
-    /// Has no server in this process stand in for this one, for a while.
+    /// Sends calls over this node's own connections for [`DIRECT_TIME`], and not through the server
+    /// in this process.
     pub(super) fn make_direct(&self) {
-        *self.direct_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        self.direct_at.set(Some(Instant::now()));
     }
 
+    /// Returns true during that time.
     pub(super) fn is_direct(&self) -> bool {
-        let direct_at = *self.direct_at.lock().unwrap_or_else(PoisonError::into_inner);
-        direct_at.is_some_and(|at| at.elapsed() < DIRECT_TIME)
+        self.direct_at.is_within(DIRECT_TIME)
     }
 
     /// Returns the way for a scan or a watch, which must hold the lease while it is open.

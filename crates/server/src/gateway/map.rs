@@ -112,8 +112,8 @@ impl Map {
         Err(no_leader(format!("shard {}: {why}", shard.place.shard)))
     }
 
-    /// Refuses a call for a shard without a known leader at the end of a broken link, and names the
-    /// first leader. One may have been elected that this node has never heard.
+    /// Refuses a call if this node has a broken link and knows no leader of the shard: one may have
+    /// been elected behind that link. The refusal names the leader of the first shard as a detour.
     pub(super) fn check_is_led(
         &self,
         shard: &Shard,
@@ -131,7 +131,8 @@ impl Map {
         Ok(())
     }
 
-    /// As [`Map::check_way`] for a commit in several shards, which also needs the first one's time.
+    /// As [`Map::check_way`] for a commit in several shards. It checks the first shard, too, which
+    /// tells the time.
     pub(super) fn check_ways(&self, shards: &[&Shard]) -> Answered<()> {
         shards.iter().copied().chain(self.shards.first()).try_for_each(|it| self.check_way(it))
     }

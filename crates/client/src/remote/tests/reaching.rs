@@ -293,13 +293,19 @@ impl LocalServer for CutOff {
 async fn a_detour_does_not_lead_through_the_server_in_this_process() {
     let other = start(ServerOptions::new(), 7).await;
     let local = Arc::new(CutOff(other.address().to_string()));
-    let (_first, remote) = serve(Options::new().local_server(local)).await;
+    let (first, remote) = serve(Options::new().local_server(local)).await;
     let asked = v1::GetRequest { keyspace: "k".into(), key: "a".into(), ..Default::default() };
     assert_eq!(remote.call("get", |node| node.ask(asked.clone())).await.unwrap().value, None);
+    // Nor do calls go there first because it leads their shard.
+    let keys =
+        remote.keyspace("k", None).await.unwrap().id_in(&remote).unwrap().range(&(..).into());
+    let leader = first.address().to_string();
+    remote.hear_of_shards(vec![v1::LedShard { start: keys.start, end: keys.end, leader }]);
+    assert!(remote.near("k", b"a").is_none());
     // The link may have been mended.
     tokio::time::pause();
     tokio::time::advance(nodes::DIRECT_TIME).await;
-    assert!(remote.nodes.in_use().local().is_some());
+    assert!(remote.nodes.in_use().local().is_some() && remote.near("k", b"a").is_some());
 }
 
 /// The client gave that node up if other calls had turned to a further server during its greeting,
