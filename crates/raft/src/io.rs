@@ -105,6 +105,9 @@ pub enum Input {
         term: Term,
         /// The members from now on.
         config: Config,
+        /// If given, the log first loses this entry and all later ones. No replica may know it to
+        /// be committed.
+        without: Option<LogIndex>,
         /// Commands that follow the configuration, one entry each.
         commands: Vec<Bytes>,
     },

@@ -159,7 +159,7 @@ impl Raft {
     }
 
     /// Removes entries that disagree with the leader's.
-    fn cut(&mut self, from: LogIndex, out: &mut Vec<Output>) {
+    pub(super) fn cut(&mut self, from: LogIndex, out: &mut Vec<Output>) {
         if from > self.log.last_index() {
             return;
         }

@@ -22,20 +22,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Ballot, Raft, Role};
-use crate::{Config, Entry, HardState, Output, Payload, Refusal, Term};
+use crate::{Config, Entry, HardState, LogIndex, Output, Payload, Refusal, Term};
 
 impl Raft {
     pub(super) fn force(
         &mut self,
         term: Term,
         config: Config,
+        without: Option<LogIndex>,
         commands: Vec<Bytes>,
         out: &mut Vec<Output>,
     ) {
-        if let Some(reason) = self.objection(term, &config) {
+        if let Some(reason) = self.objection(term, &config, without) {
             return out.push(Output::Refused(reason));
         }
         self.step_down(term, None, out);
+        if let Some(from) = without {
+            self.cut(from, out);
+        }
         self.hard_state = HardState { term, vote: Some(self.id) };
         self.role = Role::Candidate;
         self.votes.clear();
@@ -53,7 +57,7 @@ impl Raft {
     }
 
     /// Returns why the members cannot be forced, if they cannot.
-    fn objection(&self, term: Term, config: &Config) -> Option<Refusal> {
+    fn objection(&self, term: Term, config: &Config, without: Option<LogIndex>) -> Option<Refusal> {
         if let Some(complaint) = config.complaint() {
             return Some(Refusal::BadConfig(complaint));
         }
@@ -66,6 +70,9 @@ impl Raft {
             }
             () if self.is_promised() => {
                 Some(Refusal::BadConfig("a group with a leader keeps its members"))
+            }
+            () if without.is_some_and(|from| from <= self.commit) => {
+                Some(Refusal::BadConfig("a committed entry stays in the log"))
             }
             () if self.following.is_installing() => Some(Refusal::ChangeUnfinished),
             () if term <= self.hard_state.term => Some(Refusal::OtherTerm(self.hard_state.term)),

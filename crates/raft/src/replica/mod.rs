@@ -175,7 +175,9 @@ impl Raft {
             Input::SnapshotFailed(to) => self.snapshot_failed(to),
             Input::SnapshotDone { id, is_installed } => self.snapshot_done(id, is_installed, out),
             Input::Adopt(meta) => self.adopt(meta, out),
-            Input::Force { term, config, commands } => self.force(term, config, commands, out),
+            Input::Force { term, config, without, commands } => {
+                self.force(term, config, without, commands, out);
+            }
         }
         self.finish(out);
     }

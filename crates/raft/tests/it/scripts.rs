@@ -9,6 +9,7 @@
 //! campaign 1 · lead 1             starts an election; and wins it
 //! propose 1 a b [term=2] · read 1 7 [lease] · transfer 1 2 · change 1 voters=1/2 [learners=3]
 //! force 1 term=20 [learners=3] [highest=9] a b     1 is the only voter from now on
+//!         [without=4]                              and first loses its entries from 4 on
 //! deliver [from=1] [to=2] [kind=Vote] [count=1] · lose [...]      what is on its way
 //! sync [1]                        all writes are durable, and reported
 //! ack 1 [nth=1]                   the nth write is reported as durable again
@@ -210,11 +211,12 @@ impl goldenscript::Runner for Group {
                 let mut config = Config::new(&[id], &ids(args.take_key("learners"))?);
                 let highest = args.take_key("highest").map(str::parse).transpose()?;
                 config.highest_id = highest.map_or(self.config.highest_id, ReplicaId);
+                let without = args.take_key("without").map(str::parse).transpose()?.map(LogIndex);
                 let mut commands = Vec::new();
                 while let Some(word) = args.next_pos() {
                     commands.push(Bytes::copy_from_slice(word.as_bytes()));
                 }
-                self.step(id, Input::Force { term, config, commands });
+                self.step(id, Input::Force { term, config, without, commands });
             }
             name @ ("deliver" | "lose") => {
                 let is_lost = name == "lose";
