@@ -25,7 +25,7 @@ pub fn cluster(bytes: &[u8]) {
         1 => round_trip(&bytes, |it| ReplicaState::decode(it), |it| it.encode().into()),
         2 => round_trip(&bytes, codec::decode_request, codec::encode_request),
         3 => round_trip(&bytes, codec::decode_response, codec::encode_response),
-        _ => round_trip(&bytes, |it| Survey::decode(it), |it| it.encode().into()),
+        _ => round_trip(&bytes, |it| Survey::decode(it, &[]), |it| it.encode().into()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The nodes that send to this one. They run, whether or not this one can connect to them.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -11,14 +12,19 @@ use raft::Ticks;
 const HEARD_TICKS: u64 = 5000;
 
 /// The open connections from other nodes.
-#[derive(Default)]
-pub(crate) struct Callers(Mutex<Vec<Weak<Caller>>>);
+pub(crate) struct Callers {
+    open: Mutex<Vec<Weak<Caller>>>,
+    /// When each node was last heard, also on a connection that has ended.
+    last: Mutex<HashMap<NodeId, Arc<AtomicU64>>>,
+    since: Ticks,
+}
 
 /// One of them, until it is dropped.
 pub(crate) struct Caller {
     node: NodeId,
     address: String,
     heard_at: AtomicU64,
+    node_heard_at: Arc<AtomicU64>,
     is_replaced: AtomicBool,
 }
 
@@ -26,6 +32,7 @@ impl Caller {
     /// Records that bytes have arrived.
     pub(crate) fn hear(&self, now: Ticks) {
         self.heard_at.store(now.0, Ordering::Relaxed);
+        self.node_heard_at.store(now.0, Ordering::Relaxed);
     }
 
     fn is_heard(&self, now: Ticks) -> bool {
@@ -40,6 +47,20 @@ impl Caller {
 }
 
 impl Callers {
+    pub(crate) fn new(since: Ticks) -> Callers {
+        Callers { open: Mutex::default(), last: Mutex::default(), since }
+    }
+
+    /// Returns from when on it knows who has called.
+    pub(crate) fn since(&self) -> Ticks {
+        self.since
+    }
+
+    /// Returns when bytes of a node have last arrived.
+    pub(crate) fn last_heard(&self, node: NodeId) -> Option<Ticks> {
+        self.last().get(&node).map(|at| Ticks(at.load(Ordering::Relaxed)))
+    }
+
     /// Adds a connection of a node, which replaces those from its other addresses.
     ///
     /// # Errors
@@ -59,7 +80,10 @@ impl Callers {
         }
         others.iter().for_each(|other| other.is_replaced.store(true, Ordering::Relaxed));
         let (address, heard_at) = (address.to_string(), AtomicU64::new(now.0));
-        let caller = Arc::new(Caller { node, address, heard_at, is_replaced: false.into() });
+        let (node_heard_at, is_replaced) =
+            (self.last().entry(node).or_default().clone(), false.into());
+        let caller = Arc::new(Caller { node, address, heard_at, node_heard_at, is_replaced });
+        caller.hear(now);
         all.push(Arc::downgrade(&caller));
         Ok(caller)
     }
@@ -70,7 +94,11 @@ impl Callers {
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Weak<Caller>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn last(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<AtomicU64>>> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -80,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_node_is_heard_until_its_connection_ends_or_falls_silent() {
-        let callers = Callers::default();
+        let callers = Callers::new(Ticks(0));
         let heard = |node, now| callers.is_heard(NodeId(node), Ticks(now));
         let caller = callers.add(NodeId(2), "a", Ticks(0)).unwrap();
         assert_eq!([heard(2, 4999), heard(2, 5000), heard(3, 0)], [true, false, false]);
@@ -88,11 +116,12 @@ mod tests {
         assert!(heard(2, 5000));
         drop(caller);
         assert!(!heard(2, 5000));
+        assert_eq!([2, 3].map(|it| callers.last_heard(NodeId(it))), [Some(Ticks(4000)), None]);
     }
 
     #[test]
     fn a_node_is_heard_from_one_address_at_a_time() {
-        let callers = Callers::default();
+        let callers = Callers::new(Ticks(0));
         let add = |node, address, now| callers.add(NodeId(node), address, Ticks(now));
         let first = [add(2, "a", 0).unwrap(), add(2, "a", 0).unwrap(), add(3, "b", 0).unwrap()];
         assert_eq!(add(2, "b", 4999).err().as_deref(), Some("a"));

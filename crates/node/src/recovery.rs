@@ -115,11 +115,9 @@ pub(crate) fn take(
     let look = |node: &mut cluster::Node| {
         let Recovery { plan, lost, for_good } = shared.recovery().unwrap_or_default();
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| ReplicaId(node.0)).collect();
-        let survey = node.survey(now, plan, ids(&lost)).map_err(|error| error.to_string());
-        survey.map(|mut survey| {
-            survey.copies.values_mut().for_each(|copy| copy.is_damaged = is_damaged);
-            Survey { for_good: ids(&for_good), ..survey }
-        })
+        let mut survey = node.survey(now, plan, ids(&lost));
+        survey.copies.values_mut().for_each(|copy| copy.is_damaged = is_damaged);
+        Survey { for_good: ids(&for_good), ..survey }
     };
     match step {
         Step::Look => {}
@@ -127,8 +125,9 @@ pub(crate) fn take(
             if plan.database != shared.database {
                 return Err("the plan is for another cluster".into());
             }
-            let now = look(node)?;
+            let now = look(node);
             if plan.accept(&now)? == Acceptance::New {
+                check_lost_stayed_away(&plan, shared)?;
                 let lost = plan.refused_after(&now).iter().map(|node| NodeId(node.0)).collect();
                 let recovery = Recovery { plan: plan.id(), lost, ..known };
                 shared.set_recovery(recovery).map_err(|error| error.to_string())?;
@@ -170,5 +169,23 @@ pub(crate) fn take(
             }
         }
     }
-    look(node)
+    Ok(look(node))
+}
+
+/// Refuses to replace keys that may have had commits since the plan was made: the past of the empty
+/// shards would begin before those. No log of a survivor shows them.
+fn check_lost_stayed_away(plan: &Plan, shared: &Shared) -> std::result::Result<(), String> {
+    let (own, now, wall_ms) = (shared.node, shared.now(), shared.clock.wall_ms());
+    let then = plan.survivors.iter().find(|it| it.node.0 == own.0);
+    let Some(then) = then.filter(|_| plan.replacement().is_some()) else { return Ok(()) };
+    let is_later =
+        |at: Ticks| wall_ms.saturating_sub(now.0.saturating_sub(at.0)) > then.time.wall_ms();
+    if is_later(shared.callers.since()) {
+        return Err(format!("node {own} has started since the plan was made"));
+    }
+    let mut lost = plan.lost.keys().filter(|node| !then.refuses.contains(node));
+    match lost.find(|node| shared.callers.last_heard(NodeId(node.0)).is_some_and(is_later)) {
+        Some(node) => Err(format!("node {node} has been back since the plan was made")),
+        None => Ok(()),
+    }
 }

@@ -91,6 +91,7 @@ impl Shared {
         let Options { disk, clock, certs, directory, zone, voters, .. } = options.clone();
         let placement = Placement::new(identity.node, &zone, voters, 1);
         let questions = clock.wall_ms() << 20;
+        let callers = Callers::new(Ticks(clock.passed_ms()));
         Arc::new(Shared {
             node: identity.node,
             database: identity.database,
@@ -125,7 +126,7 @@ impl Shared {
             identity: Mutex::new(identity),
             placement: Mutex::new(placement),
             peers: Peers::default(),
-            callers: Callers::default(),
+            callers,
             hosts: Arc::default(),
             refusals: Mutex::default(),
             witness,

@@ -371,8 +371,9 @@ impl Cluster for ClusterCalls {
         let Ok(recovery) = self.recovery() else {
             return Err(Status::not_found("this server is no node of a cluster"));
         };
-        let survey = recovery.step_here(&request).await?.encode().into();
-        Ok(Response::new(v1::RecoverNodeResponse { survey }))
+        let found = recovery.step_here(&request).await?;
+        let (survey, reshapings) = (found.encode().into(), found.encode_reshapings().into());
+        Ok(Response::new(v1::RecoverNodeResponse { survey, reshapings }))
     }
 
     async fn relay(&self, request: Request<v1::RelayRequest>) -> Answered<v1::RelayResponse> {

@@ -1,13 +1,14 @@
 //! Clusters of real processes that lose most of their nodes for good.
 
-use holm_client::{Admin, Database, Error, WatchFrom};
+use holm_client::{Admin, Database, Error, Timestamp, WatchFrom};
 use serde_json::Value;
 use server::RecoveryPlan;
 use tokio::time::timeout;
 
 use crate::bed::Bed;
 use crate::cluster::{
-    PATIENCE, can_lose, lead, node, numbered, spoil_tables, three, until, until_true, wait_for,
+    PATIENCE, can_lose, lead, node, numbered, spoil_tables, start_again, three, until, until_true,
+    wait_for,
 };
 use crate::moves::{put_on, shards};
 use crate::served::Served;
@@ -309,6 +310,26 @@ fn lose_all_copies(needs_plan: bool) {
     nodes[3..].iter_mut().for_each(kill);
     // A plan that is not wanted any more must not stay for `apply`.
     ok(&["cluster", "recover", "plan", "--replace-lost"]);
+    if !needs_plan {
+        // The past of the empty shards would begin before this commit.
+        (4..=6).for_each(|number| start_again(&bed, &mut nodes, number));
+        let put = ["--db", &url, "--keyspace", "ordered", "put", "h", "2"];
+        let time = RecoveryPlan::parse(&String::from_utf8(bed.read("recovery.plan")).unwrap());
+        let time = time.unwrap().survivors[0].time;
+        wait_for(|| {
+            let said = bed.holm(&put, b"");
+            match String::from_utf8_lossy(&said.out).trim().trim_start_matches("ok @").parse() {
+                Ok(ts) if Timestamp::from_raw(ts).wall_ms() > time.wall_ms() + 100 => Ok(()),
+                _ => Err(format!("{said:?} after {time:?}").into()),
+            }
+        });
+        nodes[3..].iter_mut().for_each(kill);
+        wait_for(|| match bed.holm(&["--db", &url, "cluster", "recover", "apply"], b"") {
+            said if said.code == 0 => panic!("{said:?}"),
+            said if said.err.contains("has been back since the plan") => Ok(()),
+            said => Err(said.err.into()),
+        });
+    }
     let plan = ok(&["cluster", "recover", "plan"]);
     assert!(plan.contains("--skip-lost"), "{plan}");
     assert_eq!(bed.path.join("recovery.plan").exists(), !plan.contains("Nothing is to be"));

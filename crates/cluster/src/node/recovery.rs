@@ -1,6 +1,7 @@
 //! The node's part in the recovery of groups without a majority ([`crate::recovery`]).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use raft::{ReplicaId, Ticks};
@@ -19,15 +20,7 @@ impl Node {
     /// Describes the node for a plan. `accepted` is the plan that it has accepted last, or 0, and
     /// `refuses` the nodes that it has given up with it. The caller adds [`Survey::for_good`], and
     /// whether the copies are damaged.
-    ///
-    /// # Errors
-    /// Those of the disk.
-    pub fn survey(
-        &mut self,
-        now: Ticks,
-        accepted: u64,
-        refuses: Vec<ReplicaId>,
-    ) -> storage::Result<Survey> {
+    pub fn survey(&mut self, now: Ticks, accepted: u64, refuses: Vec<ReplicaId>) -> Survey {
         self.now = self.now.max(now);
         self.each(|_| ());
         let copies: BTreeMap<_, _> =
@@ -37,9 +30,9 @@ impl Node {
         let clock = Timestamp::from_parts(self.wall_ms, 0);
         let time = seen.chain(issued).chain([clock, self.time.reached]).max().unwrap_or_default();
         let (node, gone, names) = (self.options.id, self.gone.clone(), self.names());
-        let keyspaces = self.keyspaces()?;
+        let keyspaces = self.keyspaces();
         self.touched.clear();
-        Ok(Survey {
+        Survey {
             node,
             accepted,
             refuses,
@@ -49,7 +42,7 @@ impl Node {
             gone,
             names,
             keyspaces,
-        })
+        }
     }
 
     /// Makes this node's replica of a group the only voter, because most of the others are lost for
@@ -170,23 +163,87 @@ impl Node {
         names.map(|(name, of)| (of, name)).collect()
     }
 
-    /// Returns the keyspaces of which the node has keys, or will. Reads one row of each.
-    fn keyspaces(&self) -> storage::Result<Vec<u32>> {
+    /// Returns the keyspaces of which the node has keys, or will.
+    fn keyspaces(&self) -> Vec<u32> {
         let pin = self.engine.pin_newest(|| Timestamp::MAX);
-        let mut found: BTreeSet<u32> =
-            self.replicas.values().flat_map(Replica::keyspaces_to_come).collect();
-        let mut next = Some(KeyspaceId(KeyspaceId::CATALOGUE.0 + 1));
-        while let Some(from) = next {
-            next = None;
-            let rows = KeyRange { start: from.encode(b"").into(), end: key::all_data().end };
-            pin.rows(rows, Direction::Forward).visit(|row, _, _| {
-                if let Some((keyspace, _)) = key::decode(row) {
-                    found.insert(keyspace.0);
-                    next = keyspace.0.checked_add(1).map(KeyspaceId);
-                }
+        let mut found = keyspaces_in(|ids, direction| {
+            let [start, end] = [ids.start, ids.end].map(|id| match u32::try_from(id) {
+                Ok(id) => Some(KeyspaceId(id).encode(b"").into()),
+                Err(_) => key::all_data().end,
+            });
+            let mut first = None;
+            let Some(start) = start else { return Ok(None) };
+            pin.rows(KeyRange { start, end }, direction).visit(|row, _, _| {
+                first = key::decode(row).map(|(keyspace, _)| keyspace.0);
                 Visit::Stop
             })?;
+            storage::Result::Ok(first)
+        });
+        found.extend(self.replicas.values().flat_map(Replica::keyspaces_to_come));
+        found.into_iter().collect()
+    }
+}
+
+/// Returns the keyspaces that have rows. A damaged block must not keep a node out of a recovery, so
+/// those within such blocks, or between two of them, may be missing. `first` returns the keyspace
+/// of the first row in some of them, and is called once for each if nothing is damaged.
+fn keyspaces_in<E>(
+    first: impl Fn(Range<u64>, Direction) -> Result<Option<u32>, E>,
+) -> BTreeSet<u32> {
+    const END: u64 = 1 << u32::BITS;
+    let is_readable = |from| from >= END || first(from..END, Direction::Forward).is_ok();
+    let (mut found, mut from) = (BTreeSet::new(), u64::from(KeyspaceId::CATALOGUE.0) + 1);
+    while from < END {
+        match first(from..END, Direction::Forward) {
+            Ok(None) => break,
+            Ok(Some(id)) => {
+                found.insert(id);
+                from = u64::from(id) + 1;
+            }
+            Err(_) => {
+                // Steps that double, and then halve: the numbers of hashed keyspaces are far apart.
+                let (mut bad, mut step) = (from, 1);
+                while !is_readable(bad + step) {
+                    (bad, step) = (bad + step, 2 * step);
+                }
+                while step > 1 {
+                    step /= 2;
+                    bad += if is_readable(bad + step) { 0 } else { step };
+                }
+                found.extend(first(from..bad + 1, Direction::Reverse).unwrap_or_default());
+                from = bad + 1;
+            }
         }
-        Ok(found.into_iter().collect())
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyspaces_are_found_around_blocks_that_cannot_be_read() {
+        const FAR: u32 = 0x8000_0005;
+        // The keyspace of each block, in order.
+        let blocks = [1, 2, 2, 3, FAR, FAR, FAR + 1, u32::MAX];
+        let found = |bad: &[usize]| {
+            let found = keyspaces_in(|ids, direction| {
+                let mut within = (0..blocks.len()).filter(|at| ids.contains(&blocks[*at].into()));
+                match if direction == Direction::Forward {
+                    within.next()
+                } else {
+                    within.next_back()
+                } {
+                    Some(at) if bad.contains(&at) => Err(()),
+                    at => Ok(at.map(|at| blocks[at])),
+                }
+            });
+            Vec::from_iter(found)
+        };
+        assert_eq!(found(&[]), [1, 2, 3, FAR, FAR + 1, u32::MAX]);
+        assert_eq!(found(&[1, 4]), found(&[]));
+        assert_eq!(found(&[0, 4, 5]), [2, 3, FAR + 1, u32::MAX]);
+        assert_eq!(found(&[0, 1, 2, 3, 4, 5, 6, 7]), []);
     }
 }

@@ -11,9 +11,10 @@
 //!   survey   | node | accepted | refuses: count | node | … | time | copies: count | copy | …
 //!            | gone: count | group | replica | … | names: count | keyspace | name | …
 //!            | keyspaces: count | keyspace | …
-//!   copy     | group | replica | flags: 1 has data, 2 is led, 4 is damaged | keys | keys left
-//!            | epoch | term | last: term, index | complete until | unfinished
+//!   copy     | group | replica | flags: 1 has data, 2 is led, 4 is damaged, 8 is undone | keys
+//!            | keys left | epoch | term | last: term, index | complete until | unfinished
 //!            | with data: raft's configuration
+//!   reshapings, beside a survey: | group | other group | timestamp | keys | epoch | …
 //!   keys     | start | 0, or 1 and the end |          numbers: varints; texts: length, bytes
 //! ```
 //!
@@ -27,7 +28,7 @@ use base::{KeyRange, Timestamp, checksum};
 use bytes::Bytes;
 use raft::{Config, LogIndex, Position, ReplicaId, Term};
 
-use super::{Copy, Plan, Survey};
+use super::{Copy, Plan, Reshaping, Survey};
 
 /// The first line of a plan, and of one that replaces lost keys.
 const FIRST_LINES: [&str; 2] = ["holm recovery plan 1", "holm recovery plan 2"];
@@ -42,6 +43,7 @@ const LINE_BYTES: usize = 48;
 const HAS_DATA: u8 = 1;
 const IS_LED: u8 = 2;
 const IS_DAMAGED: u8 = 4;
+const IS_UNDONE: u8 = 8;
 
 impl Survey {
     /// Encodes the survey for another node.
@@ -51,17 +53,37 @@ impl Survey {
         out
     }
 
-    /// Decodes the survey of another node.
+    /// Encodes the splits and merges of its copies. They are sent beside it, because older
+    /// programs take no longer survey.
+    pub fn encode_reshapings(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (group, copy) in &self.copies {
+            let Some(Reshaping { other, ts, keys, epoch }) = &copy.reshaping else { continue };
+            [*group, *other, ts.raw()].into_iter().for_each(|it| put_varint(&mut out, it));
+            put_range(&mut out, keys);
+            put_varint(&mut out, *epoch);
+        }
+        out
+    }
+
+    /// Decodes the survey of another node, and the splits and merges beside it.
     ///
     /// # Errors
     /// If the bytes are no survey.
-    pub fn decode(bytes: &[u8]) -> Result<Survey, String> {
+    pub fn decode(bytes: &[u8], reshapings: &[u8]) -> Result<Survey, String> {
         let mut reader = Reader::new(bytes);
-        let survey = Survey::take(&mut reader)?;
-        match reader.is_empty() {
-            true => Ok(survey),
-            false => Err("bytes follow the survey".into()),
+        let mut survey = Survey::take(&mut reader)?;
+        if !reader.is_empty() {
+            return Err("bytes follow the survey".into());
         }
+        let reader = &mut Reader::new(reshapings);
+        while !reader.is_empty() {
+            let copy = survey.copies.get_mut(&number(reader)?).ok_or("a copy is missing")?;
+            let (other, ts) = (number(reader)?, Timestamp::from_raw(number(reader)?));
+            let (keys, epoch) = (range(reader)?, number(reader)?);
+            copy.reshaping = Some(Reshaping { other, ts, keys, epoch });
+        }
+        Ok(survey)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -120,12 +142,9 @@ impl Copy {
         put_varint(out, self.replica.0);
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(self.has_data, HAS_DATA) | flag(self.is_led, IS_LED);
-        out.push(flags | flag(self.is_damaged, IS_DAMAGED));
-        for keys in [&self.keys, &self.keys_left] {
-            put_bytes(out, &keys.start);
-            out.push(u8::from(keys.end.is_some()));
-            keys.end.iter().for_each(|end| put_bytes(out, end));
-        }
+        out.push(flags | flag(self.is_damaged, IS_DAMAGED) | flag(self.is_undone, IS_UNDONE));
+        put_range(out, &self.keys);
+        put_range(out, &self.keys_left);
         for number in [
             self.epoch,
             self.term.0,
@@ -170,6 +189,8 @@ impl Copy {
             config,
             complete_until,
             unfinished,
+            reshaping: None,
+            is_undone: flags & IS_UNDONE != 0,
         })
     }
 }
@@ -206,10 +227,10 @@ impl Plan {
 
     /// Returns the number by which nodes remember the plan. It is never 0.
     pub fn id(&self) -> u64 {
-        // An older program drops the flags of damage, and has to come to the same number.
+        // An older program drops these flags, and has to come to the same number.
         let mut plan = self.clone();
         let copies = plan.survivors.iter_mut().flat_map(|survey| survey.copies.values_mut());
-        copies.for_each(|copy| copy.is_damaged = false);
+        copies.for_each(|copy| (copy.is_damaged, copy.is_undone) = (false, false));
         let bytes = plan.encode();
         u64::from(checksum::of(&[&bytes])) << 32 | self.made_ms & 0xffff_ffff | 1
     }
@@ -272,6 +293,12 @@ fn keyspace(reader: &mut Reader<'_>) -> Result<u32, String> {
 fn text(reader: &mut Reader<'_>) -> Result<String, String> {
     let bytes = reader.bytes().map_err(cut)?;
     String::from_utf8(bytes.to_vec()).map_err(|_| "a name is not text".into())
+}
+
+fn put_range(out: &mut Vec<u8>, keys: &KeyRange) {
+    put_bytes(out, &keys.start);
+    out.push(u8::from(keys.end.is_some()));
+    keys.end.iter().for_each(|end| put_bytes(out, end));
 }
 
 fn range(reader: &mut Reader<'_>) -> Result<KeyRange, String> {

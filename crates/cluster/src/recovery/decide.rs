@@ -69,6 +69,8 @@ pub struct Forced {
     /// that is lost: otherwise its number would be given to another one, which would begin with
     /// these keys.
     pub keyspaces: Vec<u32>,
+    /// True if it goes on without the split or merge at the end of its log.
+    pub undoes: bool,
 }
 
 impl Group {
@@ -238,7 +240,7 @@ impl Plan {
         let keyspaces: BTreeSet<_> =
             self.survivors.iter().flat_map(|survey| survey.keyspaces.iter().copied()).collect();
         let (term, keyspaces) = (Term(term + TERMS_AHEAD), keyspaces.into_iter().collect());
-        Forced { node, term, config, time, keyspaces }
+        Forced { node, term, config, time, keyspaces, undoes: newest.is_undone }
     }
 }
 

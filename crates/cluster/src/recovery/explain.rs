@@ -97,6 +97,9 @@ impl Plan {
                 if copy.is_some_and(|copy| !copy.keys_left.covers(&copy.keys)) {
                     said.push("  it was being split: the new shard may need a second plan".into());
                 }
+                if forced.undoes {
+                    said.push("  its last entry is left out: a merge that never took place".into());
+                }
                 if self.has_lifetimes(&group.keys) && group.keys != key::all_data() {
                     said.push(
                         "  keys of other shards that got a lifetime later may never end".into(),
@@ -205,9 +208,13 @@ impl Plan {
             true => "Lost keys are only in the older copies above, and in a backup.",
             false => "Lost keys are only in a backup.",
         };
-        if self.replacement().is_some() {
+        if let Some(Replacement { groups: empty, .. }) = self.replacement() {
             add("Programs then find no value for a lost key, and no error. Stop those that must\n\
                  not, until you have imported these keys from a backup.");
+            let is_replaced = |lost: &Group| empty.iter().any(|(_, keys)| keys.covers(&lost.keys));
+            if groups.iter().any(|it| it.fate == Fate::Lost && !is_replaced(it)) {
+                add("This plan cannot replace all lost keys: make another one after it.");
+            }
         } else if self.possible_replacement().is_some() {
             add(found);
             add("Calls for them wait. To go on with empty shards in their place,\n\

@@ -33,6 +33,7 @@ mod explain;
 mod replace;
 #[cfg(test)]
 mod tests;
+mod undone;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +42,7 @@ use raft::{Config, Position, ReplicaId, Term};
 
 pub use self::decide::{Fate, Forced, Group};
 pub use self::replace::{FIRST_REPLACEMENT, Replacement};
+pub use self::undone::Reshaping;
 use crate::ids::node_of;
 use crate::options::FIRST_GROUP;
 
@@ -96,6 +98,11 @@ pub struct Copy {
     pub complete_until: Timestamp,
     /// Number of transactions over several groups that have not ended here.
     pub unfinished: u64,
+    /// The split or merge with which its log ends, if that may not be committed. Only in a survey.
+    pub reshaping: Option<Reshaping>,
+    /// True if that never took place. Only in a plan: the keys that are left and the epoch are
+    /// those before it then, so that older programs decide alike.
+    pub is_undone: bool,
 }
 
 impl Copy {
@@ -156,6 +163,7 @@ impl Plan {
         survivors.retain(|survey| !for_good.contains(&survey.node));
         let lost = BTreeMap::new();
         let mut plan = Plan { database, made_ms, lost, survivors, replaces_lost: false };
+        plan.undo_contradicted();
         let newest = plan.newest();
         let members = newest.values().flat_map(|(_, copy)| copy.members());
         let nodes: BTreeSet<_> = members.chain(known.keys().map(|node| ReplicaId(*node))).collect();
@@ -165,6 +173,13 @@ impl Plan {
             (node, known.unwrap_or_else(|| "an unknown address".into()))
         };
         plan.lost = nodes.into_iter().filter(is_lost).map(address).collect();
+        plan
+    }
+
+    /// Returns the same plan for what the survivors have now.
+    fn with(&self, now: Vec<Survey>) -> Plan {
+        let mut plan = Plan { lost: self.lost.clone(), survivors: now, ..*self };
+        plan.undo_contradicted();
         plan
     }
 
@@ -284,7 +299,7 @@ impl Plan {
     /// Returns true if more keys are lost by now than the plan says, given what the survivors have.
     pub fn loses_more(&self, now: Vec<Survey>) -> bool {
         let said = self.keys_without_group();
-        let lost = Plan { lost: self.lost.clone(), survivors: now, ..*self }.keys_without_group();
+        let lost = self.with(now).keys_without_group();
         lost.iter().any(|keys| !said.iter().any(|said| said.covers(keys)))
     }
 
@@ -308,7 +323,7 @@ impl Plan {
     pub fn leaves_over(&self, now: Vec<Survey>) -> Option<u64> {
         let (known, mut forced) = (self.newest(), self.decide());
         forced.retain(|group| group.forced().is_some() || self.is_absorbed_later(group));
-        let next = Plan { lost: self.lost.clone(), survivors: now, ..*self }.decide();
+        let next = self.with(now).decide();
         let is_new = |group: &Group| {
             group.forced().is_some()
                 && !known.contains_key(&group.number)

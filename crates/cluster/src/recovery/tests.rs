@@ -54,6 +54,8 @@ fn survey(line: &str) -> Survey {
             },
             complete_until: Timestamp::from_parts(1_766_299_000_000, 0),
             unfinished: 0,
+            reshaping: None,
+            is_undone: false,
         };
         (group.parse().unwrap(), copy)
     });
@@ -249,6 +251,17 @@ fn lost_keys_are_replaced_only_on_request() {
     assert_eq!(plan.replacement().unwrap().groups[0].0, 1_800_000_007);
 }
 
+/// It promised that programs find no value, and calls for the other keys went on waiting.
+#[test]
+fn a_plan_says_if_it_replaces_only_some_lost_keys() {
+    let is_told = |older: &str| {
+        let older = format!("3: 2 = 1/2/3 at 3.9 keys=..{older}");
+        let nodes = [&older, "4: 2 = 1/2/3 at 3.28 keys=..m epoch=2"];
+        replacing(plan(&[1, 2], &nodes)).0.explain().contains("cannot replace all")
+    };
+    assert!(is_told("t") && !is_told("m"));
+}
+
 #[test]
 fn each_keyspace_is_named_of_which_keys_are_lost() {
     let long = "it's".repeat(30);
@@ -362,8 +375,8 @@ fn a_plan_survives_the_round_trip_and_no_change_does() {
         assert!(Plan::parse(&text[..at]).is_err(), "cut at {at}");
     }
     let bytes = plan.survivors[0].encode();
-    assert_eq!(Survey::decode(&bytes), Ok(plan.survivors[0].clone()));
-    assert!((0..bytes.len()).all(|len| Survey::decode(&bytes[..len]).is_err()));
+    assert_eq!(Survey::decode(&bytes, &[]), Ok(plan.survivors[0].clone()));
+    assert!((0..bytes.len()).all(|len| Survey::decode(&bytes[..len], &[]).is_err()));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::Replica;
 use crate::command::{Body, Command, Write};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
-use crate::recovery::{Copy, Forced, Replacement};
+use crate::recovery::{Copy, Forced, Replacement, Reshaping};
 use crate::state::{ReplicaState, TxnId};
 use crate::version::GAPS;
 
@@ -34,6 +34,8 @@ struct End {
     catalogue: Vec<Write>,
     /// The keyspaces that it writes to, or has promised to.
     keyspaces: BTreeSet<u32>,
+    /// The split or merge with which it ends, and its entry, unless that is known to be committed.
+    reshaping: Option<(LogIndex, Reshaping)>,
 }
 
 fn keyspaces_of(writes: &[Write]) -> impl Iterator<Item = u32> {
@@ -44,7 +46,7 @@ fn keyspaces_of(writes: &[Write]) -> impl Iterator<Item = u32> {
 impl Replica {
     /// Describes the replica for a plan.
     pub(crate) fn survey(&self) -> Copy {
-        let End { last_ts, split_ts, promises, keys, epoch, .. } = self.end_of_log();
+        let End { last_ts, split_ts, promises, keys, epoch, reshaping, .. } = self.end_of_log();
         let unsure = promises.values().map(|since| since.prev()).chain(split_ts);
         // A node that has just joined is not blank, because it knows some of the voters.
         let has_data = !self.state.is_blank() && self.raft.last().index > LogIndex(0);
@@ -63,6 +65,8 @@ impl Replica {
             config: if has_data { (**config).clone() } else { Config::default() },
             complete_until: unsure.fold(last_ts, Timestamp::min),
             unfinished: (promises.len() + self.state.unfinished.len()) as u64,
+            reshaping: reshaping.map(|(_, reshaping)| reshaping),
+            is_undone: false,
         }
     }
 
@@ -71,8 +75,13 @@ impl Replica {
         if self.raft.term() >= forced.term {
             return Ok(());
         }
-        let Forced { term, config, time, keyspaces, .. } = forced.clone();
-        let End { epoch, last_ts, .. } = self.end_of_log();
+        let Forced { term, config, time, keyspaces, undoes, .. } = forced.clone();
+        let End { epoch, last_ts, reshaping, .. } = self.end_of_log();
+        let (without, epoch) = match reshaping.filter(|_| undoes) {
+            Some((index, before)) => (Some(index), before.epoch),
+            None if undoes => return Err("its last entry is committed: make a new plan".into()),
+            None => (None, epoch),
+        };
         let until = time.max(last_ts).max(Timestamp::from_parts(self.wall_ms, 0)).next();
         let mut bodies = Vec::new();
         if self.state.version >= GAPS {
@@ -89,7 +98,7 @@ impl Replica {
         }
         let commands = bodies.into_iter().map(|body| Command { epoch, term, body }.encode());
         let commands = commands.collect();
-        self.raft_step(raft::Input::Force { term, config, commands });
+        self.raft_step(raft::Input::Force { term, config, without, commands });
         let refused = self.raft_out.iter().find_map(|output| match output {
             raft::Output::Refused(reason) => Some(reason.to_string()),
             _ => None,
@@ -120,14 +129,16 @@ impl Replica {
             keys: state.keys.clone(),
             catalogue: Vec::new(),
             keyspaces: state.promises.values().flat_map(|it| keyspaces_of(&it.1.writes)).collect(),
+            reshaping: None,
         };
         let mut next = state.applied.index.next();
         let mut pieces = state.pieces.clone();
         while let Some(entry) = self.raft.entry(next) {
             next = LogIndex(next.0 + 1);
             let Payload::Command(bytes) = &entry.payload else {
-                if entry.payload == Payload::Empty {
-                    pieces.clear();
+                match entry.payload {
+                    Payload::Empty => pieces.clear(),
+                    _ => end.reshaping = None,
                 }
                 continue;
             };
@@ -137,6 +148,16 @@ impl Replica {
                 let Ok(Some(whole)) = pieces.add(at, len, bytes) else { continue };
                 let Ok(whole) = Command::decode(&whole) else { continue };
                 command = whole;
+            }
+            match command.body {
+                Body::Split { ts, group: other, .. } | Body::Absorb { ts, group: other, .. } => {
+                    let before = Reshaping { other, ts, keys: end.keys.clone(), epoch: end.epoch };
+                    let is_unsure = entry.index > self.raft.commit_index();
+                    end.reshaping = is_unsure.then_some((entry.index, before));
+                }
+                // The leader had applied the one before.
+                _ if command.body.ordered_at().is_some() => end.reshaping = None,
+                _ => {}
             }
             match &command.body {
                 Body::Commit { writes, .. } => end.keyspaces.extend(keyspaces_of(writes)),

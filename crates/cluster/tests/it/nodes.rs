@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
-use cluster::recovery::{Acceptance, Forced, Plan};
+use cluster::recovery::{Acceptance, Forced, Plan, Survey};
 use cluster::{
     CALLS, Commit, FIRST_GROUP, Input, Isolation, Node, Output, Replica, ReplicaOptions, Request,
     Response, TxnId, VERSION,
@@ -255,8 +255,9 @@ impl Nodes {
         let accepted = &self.accepted;
         let survivors = survivors.map(|(id, node)| {
             let (plan, refuses) = accepted.get(id).cloned().unwrap_or_default();
-            node.survey(Ticks(self.now), plan, refuses.into_iter().map(ReplicaId).collect())
-                .unwrap()
+            let refuses = refuses.into_iter().map(ReplicaId).collect();
+            let survey = node.survey(Ticks(self.now), plan, refuses);
+            Survey::decode(&survey.encode(), &survey.encode_reshapings()).unwrap()
         });
         let known = lost.iter().map(|id| (*id, String::new())).collect();
         Plan::new([1; 16], made_ms, &known, survivors.collect())
@@ -265,7 +266,7 @@ impl Nodes {
     pub(crate) fn accept(&mut self, id: u64, plan: &Plan) -> Result<(), String> {
         let accepted = self.accepted.get(&id).map_or(0, |(plan, _)| *plan);
         let node = self.up.get_mut(&id).unwrap();
-        let now = node.survey(Ticks(self.now), accepted, Vec::new()).unwrap();
+        let now = node.survey(Ticks(self.now), accepted, Vec::new());
         if plan.accept(&now)? == Acceptance::New {
             let lost = plan.given_up().iter().map(|id| id.0).collect();
             self.accepted.insert(id, (plan.id(), lost));
@@ -281,6 +282,7 @@ impl Nodes {
     }
 
     pub(crate) fn apply(&mut self, plan: &Plan) {
+        let plan = &Plan::parse(&plan.to_text()).unwrap();
         let survivors = plan.survivors.iter().map(|survey| survey.node.0);
         survivors.for_each(|id| self.accept(id, plan).unwrap());
         self.up.values_mut().for_each(|node| node.give_keys_up(plan.lost_keys()));

@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
-use cluster::recovery::Plan;
+use cluster::recovery::{Fate, Plan};
 use cluster::{Commit, FIRST_GROUP, Node, Refusal, Replica, Request, Response, replica_on};
 use env::SeededRandom;
 use raft::{ReplicaId, Ticks};
@@ -82,7 +82,7 @@ fn a_node_that_waits_for_its_first_snapshot_has_no_copy() {
     assert!(node.copy_at((FIRST_GROUP, 1), &all, Timestamp::ZERO).is_none());
     for plan in [nodes.plan(&[1, 2, 3], WALL_MS), nodes.replacing(&[1, 2, 3])] {
         let fates: Vec<_> = plan.decide().into_iter().map(|group| group.fate).collect();
-        assert_eq!(fates, [cluster::recovery::Fate::Lost], "{}", plan.explain());
+        assert_eq!(fates, [Fate::Lost], "{}", plan.explain());
         assert!(!plan.has_work() && plan.explain().contains("backup"), "{}", plan.explain());
     }
 }
@@ -232,6 +232,130 @@ fn a_split_that_no_survivor_has_applied_needs_a_second_plan() {
     nodes.apply(&next);
     assert_eq!((nodes.get(new, "y"), nodes.leader(new)), (Some("2".into()), left));
     assert_eq!(next.leaves_over(nodes.plan(&[], WALL_MS).survivors), None);
+}
+
+/// Has the leader of the second group fail when only its own log has a split or a merge. Returns it
+/// and the other nodes.
+fn fail_before_sending(nodes: &mut Nodes, group: u64, request: Request) -> (u64, [u64; 4]) {
+    let old = nodes.leader(SECOND);
+    assert_eq!(nodes.leader(group), old);
+    nodes.step(old, cluster::Input::Request { group, id: 0, request });
+    let has_it = |nodes: &mut Nodes| {
+        let survey = nodes.up.get_mut(&old).unwrap().survey(Ticks(nodes.now), 0, Vec::new());
+        survey.copies[&SECOND].reshaping.is_some()
+    };
+    while !has_it(nodes) {
+        nodes.run(5);
+    }
+    nodes.up.remove(&old);
+    nodes.wire.retain(|(_, from, ..)| from.0 != old);
+    nodes.run(3000);
+    (old, Vec::from_iter(nodes.up.keys().copied()).try_into().unwrap())
+}
+
+/// The forced log made a second group for the keys, which had their old rows.
+#[test]
+fn a_split_that_never_took_place_is_not_made_by_a_plan() {
+    for at in ["p", "t", "w"] {
+        let mut nodes = five();
+        let (never, real) = (9, 10);
+        let split = Request::Split { group: never, at: key("t") };
+        let (old, [a, b, c, d]) = fail_before_sending(&mut nodes, SECOND, split);
+        assert_eq!(nodes.ask(SECOND, Request::Split { group: real, at: key(at) }), Response::Done);
+        nodes.put(FIRST_GROUP, "a", "2");
+        nodes.put(real, "z", "2");
+        nodes.move_to(SECOND, &[a, b]);
+        nodes.move_to(real, &[c, d]);
+        [a, b].into_iter().for_each(|id| nodes.lose(id));
+        nodes.start(old, &[]);
+        nodes.run(1000);
+
+        let plan = nodes.replacing(&[a, b]);
+        assert_eq!(plan.decide()[1].fate, Fate::Outdated { by: real }, "{}", plan.explain());
+        assert_eq!(plan.with_older_copies(), [ReplicaId(old)]);
+        nodes.apply(&plan);
+        nodes.run(1000);
+        assert_eq!(plan.waits_for(&nodes.plan(&[], WALL_MS).survivors), None);
+        assert!(nodes.up[&old].replica(never).is_none());
+        assert_eq!(nodes.get(real, "z"), Some("2".into()));
+    }
+}
+
+/// The forced log absorbed an old copy of the next group, whose newer copies were erased.
+#[test]
+fn a_merge_that_never_took_place_is_not_made_by_a_plan() {
+    for (has_commit, is_whole) in [(true, true), (true, false), (false, true)] {
+        let mut nodes = five();
+        let third = SECOND + 1;
+        nodes.put(SECOND, "n", "1");
+        assert_eq!(
+            nodes.ask(SECOND, Request::Split { group: third, at: key("t") }),
+            Response::Done
+        );
+        nodes.run(500);
+        let merge = Request::Merge { at: key("t") };
+        let (old, [a, b, c, d]) = fail_before_sending(&mut nodes, third, merge);
+        if has_commit {
+            nodes.put(FIRST_GROUP, "a", "2");
+            nodes.put(third, "z", "2");
+        }
+        nodes.move_to(SECOND, &[a, b]);
+        nodes.move_to(third, &if is_whole { vec![c, d] } else { vec![a, b, c] });
+        [a, b].into_iter().for_each(|id| nodes.lose(id));
+        nodes.start(old, &[]);
+        nodes.run(1000);
+
+        let plan = nodes.plan(&[a, b], WALL_MS);
+        assert!(plan.explain().contains("a merge that never took place"), "{}", plan.explain());
+        nodes.apply(&plan);
+        nodes.run(1000);
+        assert_eq!(plan.waits_for(&nodes.plan(&[], WALL_MS).survivors), None);
+        nodes.crash(old);
+        nodes.apply(&plan);
+        assert_eq!(nodes.get(third, "z"), Some(if has_commit { "2" } else { "1" }.into()));
+        assert_eq!(nodes.get(SECOND, "n"), Some("1".into()));
+        assert_eq!(nodes.up[&old].replica(SECOND).unwrap().keys().end, Some(key("t")));
+        nodes.put(SECOND, "n", "2");
+        nodes.compare();
+    }
+}
+
+#[test]
+fn a_merge_that_nothing_contradicts_is_made_by_a_plan() {
+    let mut nodes = five();
+    let third = SECOND + 1;
+    assert_eq!(nodes.ask(SECOND, Request::Split { group: third, at: key("t") }), Response::Done);
+    nodes.run(500);
+    let (old, others) = fail_before_sending(&mut nodes, third, Request::Merge { at: key("t") });
+    others.into_iter().for_each(|id| nodes.lose(id));
+    nodes.start(old, &[]);
+    nodes.run(1000);
+    let plan = nodes.plan(&others, WALL_MS);
+    nodes.apply(&plan);
+    assert_eq!(nodes.get(SECOND, "z"), Some("1".into()));
+}
+
+/// The only node that was left could take no part.
+#[test]
+fn a_node_with_damaged_tables_is_surveyed() {
+    let mut nodes = five();
+    let mut commit = nodes.writing(SECOND, "y", "2");
+    let row = |id| (KeyspaceId(id).encode(b"a").into(), Some(vec![7; 300].into()));
+    commit.writes.extend((2..100).map(row));
+    assert_matches!(nodes.ask(SECOND, Request::Commit(commit)), Response::Committed { .. });
+    nodes.run(100);
+    (2..=5).for_each(|id| nodes.lose(id));
+    nodes.run(1000);
+    nodes.up.get_mut(&1).unwrap().flush(&mut Vec::new()).unwrap();
+    nodes.crash(1);
+    let disk = &nodes.disks[&1];
+    let mut tables = disk.files();
+    tables.retain(|(path, _)| path.starts_with("db/tables"));
+    tables.iter().for_each(|(path, bytes)| disk.flip_bit(path, bytes / 4, 0).unwrap());
+    let plan = nodes.plan(&[2, 3, 4, 5], WALL_MS);
+    let found = &plan.survivors[0].keyspaces;
+    assert!((50..99).contains(&found.len()) && found.last() == Some(&99), "{found:?}");
+    assert!(plan.decide().iter().all(|group| group.forced().is_some()));
 }
 
 /// The next new keyspace got its number, and began with its rows.

@@ -211,7 +211,7 @@ fn a_recovery_waits_until_the_support_for_a_lost_leader_has_ended() {
     nodes.loses = Box::new(|_, _| true);
     nodes.give([(left, Input::Wake { group: IDLE })].into());
     for is_led in [true, false] {
-        let survey = nodes.nodes[left].survey(Ticks(nodes.now), 0, Vec::new()).unwrap();
+        let survey = nodes.nodes[left].survey(Ticks(nodes.now), 0, Vec::new());
         assert_eq!(survey.copies[&IDLE].is_led, is_led);
         nodes.run(TIMEOUT);
     }

@@ -279,7 +279,7 @@ impl Recovery {
         let other = self.way_to(node).ok_or_else(|| away("its address is not known"))?;
         let answer = tokio::time::timeout(ANSWER_TIME, other.recover(request.clone())).await;
         let answer = answer.map_err(|_| away("it does not answer in time"))??;
-        let survey = Survey::decode(&answer.survey).map_err(Absence::Unable)?;
+        let survey = Survey::decode(&answer.survey, &answer.reshapings).map_err(Absence::Unable)?;
         match survey.node.0 == node.0 {
             true => Ok(survey),
             false => Err(away("another node has its address")),
