@@ -30,7 +30,9 @@ use crate::lifetimes;
 use crate::log::Log;
 use crate::replaced::{Replaced, split_off_replaced};
 use crate::restore::in_part_at;
-use crate::save::{SaveOptions, changed_bytes, is_worth_full, new_set, spaces};
+use crate::save::{
+    SaveOptions, changed_bytes, is_full_due, is_full_overdue, is_worth_full, new_set, spaces,
+};
 use crate::seen::Seen;
 use crate::set::{Kind, Set};
 use crate::time;
@@ -59,7 +61,7 @@ const SAVES_MAX: u32 = 3;
 const BEHIND: Duration = Duration::from_secs(60);
 
 /// Pause after an error that may pass.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+const AGAIN_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
 
 /// Attempts after an interruption in which a database may look like a copy. A recovered cluster
 /// does until its hold [`crate::RECOVERED`] is set.
@@ -108,21 +110,21 @@ impl Backups {
         let (mut copy_attempts, mut in_doubt) = (0, None);
         loop {
             let run = async {
+                // It gets on only beside a log, and keeps its moment while it waits. So it ends
+                // here unless the log goes on at once, and is continued later from its note.
+                let mut paused = full.take();
                 backups.settle(db, &mut in_doubt, options.kept_for).await?;
-                if full.is_some() && !(can_watch && spaces(db).await?.len() <= WATCHED_MAX) {
-                    // Without a log it is not continued, and would keep its moment for good.
-                    full = None;
-                }
                 let stop = &mut stop;
                 let begun = backups.begin(
                     db,
-                    &mut begin,
+                    (&mut begin, &mut paused),
                     &mut can_watch,
                     stop.as_mut(),
                     &mut is_stopping,
                     &mut told,
                 );
                 let Some(mut follower) = begun.await? else { return Ok(()) };
+                full = paused;
                 // The changes of the time away have waited long enough.
                 let mut pause = Duration::ZERO;
                 loop {
@@ -215,7 +217,7 @@ impl Backups {
     async fn begin<'f>(
         &'f self,
         db: &'f Database,
-        options: &mut SaveOptions,
+        (options, paused): (&mut SaveOptions, &mut Full<'_>),
         can_watch: &mut bool,
         mut stop: Pin<&mut impl Future<Output = ()>>,
         is_stopping: &mut bool,
@@ -230,6 +232,9 @@ impl Backups {
             let at = match since {
                 Some(last) if !has_much_changed(db, last).await? => last,
                 _ => {
+                    *paused = None;
+                    // The log would have to wait for a full backup, which can be made beside it.
+                    let is_due = if since.is_some() { is_full_overdue } else { is_full_due };
                     let saved = tokio::select! {
                         () = stop.as_mut() => {
                             *is_stopping = true;
@@ -237,7 +242,7 @@ impl Backups {
                                 "the backup was stopped before its end: run it again to go on",
                             );
                         }
-                        saved = self.save(db, options) => saved?,
+                        saved = self.save_as_due(db, options, is_due) => saved?,
                     };
                     told(Ok(&saved));
                     options.is_full = false;
@@ -580,6 +585,87 @@ mod tests {
         let (other, own) = (next_log(first.through).await, next_log(first.through).await);
         backups.write(&format!("{SETS}/{}.json", other.id), &other).await.unwrap();
         assert_eq!(ends_after(&own).await, [other.through, first.through]);
+    }
+
+    /// Returns a database with a backup, and so many values of 512 KiB after that.
+    async fn changed(folder: &std::path::Path, values: u32) -> (Database, Backups) {
+        let path = |name: &str| folder.join(name).to_str().unwrap().to_string();
+        let db = Database::open(&path("db")).await.unwrap();
+        let backups = Backups::open_or_create(&path("backups"), None).await.unwrap();
+        backups.save(&db, &SaveOptions::default()).await.unwrap();
+        fill(&db, values).await;
+        (db, backups)
+    }
+
+    async fn fill(db: &Database, values: u32) {
+        let keyspace = db.keyspace("rows").await.unwrap();
+        for key in 0..values {
+            // They must not get smaller when they are packed.
+            let mut value = vec![0; 512 << 10];
+            ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut value).unwrap();
+            db.put(&keyspace, key.to_string(), value).await.unwrap();
+        }
+    }
+
+    /// It waited with its snapshot for as long as the place was away, and no garbage was collected.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_full_backup_ends_while_its_log_cannot_go_on() {
+        let folder = tempfile::tempdir().unwrap();
+        let (db, backups) = changed(folder.path(), 3).await;
+        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        // At this rate it never gets beyond its first rows.
+        let begins = tell.clone();
+        let progress = std::sync::Arc::new(move |_, _| _ = begins.send("begins"));
+        let options = SaveOptions { rate: Some(1), progress, ..SaveOptions::default() };
+        let (sets, away) = (folder.path().join("backups/sets"), folder.path().join("away"));
+        let work = async {
+            let keyspace = db.keyspace("rows").await.unwrap();
+            let mut until = async |wanted| {
+                for _ in 0..100 {
+                    db.put(&keyspace, "a", "1").await.unwrap();
+                    if told.recv().await == Some(wanted) {
+                        return;
+                    }
+                }
+                panic!("it never {wanted}");
+            };
+            until("begins").await;
+            std::fs::rename(&sets, &away).unwrap();
+            std::fs::write(&sets, "no folder").unwrap();
+            until("fails").await;
+            until("fails").await;
+            std::fs::remove_file(&sets).unwrap();
+            std::fs::rename(&away, &sets).unwrap();
+            until("begins").await;
+        };
+        let tell = |set: std::result::Result<&Set, &Error>| {
+            _ = tell.send(if set.is_ok() { "saves" } else { "fails" });
+        };
+        let (every, never) = (Duration::from_millis(1), std::future::pending());
+        tokio::select! {
+            biased;
+            () = work => {}
+            ended = backups.follow(&db, every, &options, never, tell) => panic!("{ended:?}"),
+        }
+    }
+
+    /// No change was saved until all rows were, which can take hours.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn after_an_interruption_the_log_waits_only_for_a_full_backup_that_is_overdue() {
+        for (values, kind) in [(3, Kind::Changes), (5, Kind::Full)] {
+            let folder = tempfile::tempdir().unwrap();
+            let ((db, backups), options) =
+                (changed(folder.path(), values).await, Default::default());
+            backups.save(&db, &options).await.unwrap();
+            fill(&db, (CAUGHT_UP_MAX >> 19) as u32 + 1).await;
+            let (mut kinds, saved) = (Vec::new(), tokio::sync::Notify::new());
+            let tell = |set: std::result::Result<&Set, &Error>| {
+                kinds.push(set.unwrap().kind);
+                saved.notify_one();
+            };
+            backups.follow(&db, Duration::MAX, &options, saved.notified(), tell).await.unwrap();
+            assert_eq!(kinds[0], kind);
+        }
     }
 
     /// With 400 keyspaces, their 2,000 positions a second kept an idle cluster busy.

@@ -24,6 +24,9 @@ const SENT_BYTES_MAX: u64 = 16 * LOG_BYTES as u64;
 const SLOW_BYTES: u64 = 256 << 10;
 const SLOW_TIME: Duration = Duration::from_secs(3);
 
+/// A log ends after this time at the latest. Pruning takes a longer one for a pause in the backups.
+const SPAN_MAX_MS: u64 = 86_400_000;
+
 /// The changes since the last full log.
 pub(crate) struct Log {
     pub(crate) from: Timestamp,
@@ -75,7 +78,11 @@ impl Log {
     /// Returns true if the next log begins, now that the files of this one took so long.
     pub(crate) fn ends(&self, took: Duration) -> bool {
         let is_long = self.written.as_ref().is_some_and(|set| set.bytes() >= SLOW_BYTES);
-        self.is_full() || self.sent_bytes >= SENT_BYTES_MAX || is_long && took >= SLOW_TIME
+        let is_old = |set: &Set| set.through.wall_ms() >= self.from.wall_ms() + SPAN_MAX_MS;
+        self.is_full()
+            || self.sent_bytes >= SENT_BYTES_MAX
+            || is_long && took >= SLOW_TIME
+            || self.written.as_ref().is_some_and(is_old)
     }
 
     /// Writes the rest of its files, and gives a new set those and its name.
@@ -110,6 +117,17 @@ mod tests {
         assert!(!log.ends(Duration::ZERO));
         log.fill(&backups, &mut crate::set::tests::set(Kind::Log, 0, 1)).await.unwrap();
         assert!(log.ends(Duration::ZERO));
+    }
+
+    /// The backups of an idle database were not pruned.
+    #[test]
+    fn a_log_ends_after_a_day() {
+        let ends_at = |ms| {
+            let through = Timestamp::from_parts(ms, 0);
+            let set = Set { through, ..crate::set::tests::set(Kind::Log, 0, 1) };
+            Log { written: Some(set), ..Log::new(Timestamp::ZERO) }.ends(Duration::ZERO)
+        };
+        assert!(!ends_at(SPAN_MAX_MS - 1) && ends_at(SPAN_MAX_MS));
     }
 
     #[tokio::test]

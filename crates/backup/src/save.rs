@@ -109,8 +109,18 @@ impl Backups {
     /// # Errors
     /// `Invalid` if the place has backups of another database; errors of both.
     pub async fn save(&self, db: &Database, options: &SaveOptions) -> Result<Set> {
+        self.save_as_due(db, options, is_full_due).await
+    }
+
+    /// The same, with another rule for when the backup after some sets has all rows.
+    pub(crate) async fn save_as_due(
+        &self,
+        db: &Database,
+        options: &SaveOptions,
+        is_due: fn(&[Set]) -> bool,
+    ) -> Result<Set> {
         let sets = self.sets_to_build_on().await?;
-        let wants_full = options.is_full || is_full_due(&sets);
+        let wants_full = options.is_full || is_due(&sets);
         let since = self.since(db, &sets).await?.filter(|_| !wants_full);
         let is_too_old = |saved: &Result<(Set, bool)>| {
             matches!(saved, Err(Error::Database(holm_client::Error::TooOld { .. })))
@@ -276,10 +286,21 @@ pub(crate) fn changed_bytes(sets: &[Set]) -> u64 {
 
 /// Returns true if the backup after these has all rows.
 pub(crate) fn is_full_due(sets: &[Set]) -> bool {
+    has_outgrown(sets, 1)
+}
+
+/// Returns true if it has them even if a full one could be made beside the log: that may be
+/// interrupted again and again.
+pub(crate) fn is_full_overdue(sets: &[Set]) -> bool {
+    has_outgrown(sets, 2)
+}
+
+/// Returns true if the changes since the last full backup are so many times its size, or too many.
+fn has_outgrown(sets: &[Set], times: u64) -> bool {
     let full = sets.iter().rfind(|set| set.kind == Kind::Full);
     let (bytes, through) = full.map_or((0, Timestamp::ZERO), |it| (it.weight(), it.through));
     let chain = sets.iter().filter(|set| set.kind == Kind::Changes && set.through > through);
-    is_worth_full(bytes, changed_bytes(sets)) || chain.count() >= CHAIN_MAX
+    is_worth_full(bytes, changed_bytes(sets) / times) || chain.count() >= CHAIN_MAX
 }
 
 /// Returns true if so much has changed that a full backup takes no more.

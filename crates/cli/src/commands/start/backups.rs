@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join;
 use holm_backup::{Backups, Key, Kind, SaveOptions, Set, time};
-use holm_client::{Admin, ClusterStatus, Database};
+use holm_client::{Admin, ClusterStatus, Database, Options};
 use server::LocalCalls;
 use server::settings::Config;
 use tracing::{info, warn};
@@ -52,10 +52,10 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
         runtime.spawn(watch_key(config.clone(), calls.clone()));
         runtime.block_on(async {
             let failing = Failing::new(calls.clone(), "backup");
-            let open = Cell::new(None);
+            let (open, login) = (Cell::new(None), Cell::new(None));
             let making = async {
                 loop {
-                    let made = make(&config, &calls, listen, &failing, &open).await;
+                    let made = make(&config, &calls, (listen, &login), &failing, &open).await;
                     close(&open).await;
                     match made {
                         Ok(()) => failing.works(),
@@ -95,11 +95,11 @@ pub(super) fn check_target(target: &str) -> Result<(), Failure> {
 async fn make(
     config: &Config,
     calls: &LocalCalls,
-    listen: SocketAddr,
+    way: Way<'_>,
     failing: &Failing,
     open: &Cell<Option<Database>>,
 ) -> Result<(), String> {
-    let Some((admin, db)) = open_if_leading(config, calls, listen).await? else { return Ok(()) };
+    let Some((admin, db)) = open_if_leading(config, calls, way).await? else { return Ok(()) };
     open.set(Some(db.clone()));
     let key = key(config).map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
@@ -112,14 +112,20 @@ async fn make(
     }
 }
 
+/// Where the server listens, and the options of the last look whether it leads, if that was
+/// answered. They have its login: each new one takes a hash, and a line of the audit log.
+type Way<'w> = (SocketAddr, &'w Cell<Option<Options>>);
+
 async fn open_if_leading(
     config: &Config,
     calls: &LocalCalls,
-    listen: SocketAddr,
+    (listen, login): Way<'_>,
 ) -> Result<Option<(Admin, Database)>, String> {
-    let (url, options) = (own::url(config, listen), own::options(config, listen)?);
+    let url = own::url(config, listen);
+    let options = login.take().map_or_else(|| own::options(config, listen), Ok)?;
     let admin = Admin::with(&url, &options).map_err(|error| error.to_string())?;
     if leads(calls, &admin).await.map_err(|error| error.to_string())? != Some(true) {
+        login.set(Some(options));
         return Ok(None);
     }
     Ok(Some((admin, options.open(&url).await.map_err(|error| error.to_string())?)))

@@ -2,6 +2,7 @@
 //!
 //! It does not depend on the making of backups: those may fail because the target is full.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use server::LocalCalls;
 use server::settings::Config;
 use tracing::{info, warn};
 
-use super::{LOOK_EVERY, key, open_if_leading, tell, until_deposed};
+use super::{LOOK_EVERY, Way, key, open_if_leading, tell, until_deposed};
 
 /// How often old backups are deleted.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
@@ -21,9 +22,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(8 * 3600);
 
 /// Deletes old backups now and then while this node leads, for ever.
 pub(super) async fn go_on(config: &Config, calls: &LocalCalls, listen: SocketAddr) {
-    let mut after_failure = PRUNE_EVERY;
+    let (mut after_failure, login) = (PRUNE_EVERY, Cell::new(None));
     while !config.backup_keep.is_zero() {
-        let pause = match if_leading(config, calls, listen).await {
+        let pause = match if_leading(config, calls, (listen, &login)).await {
             None => LOOK_EVERY,
             Some(true) => {
                 after_failure = PRUNE_EVERY;
@@ -40,8 +41,8 @@ pub(super) async fn go_on(config: &Config, calls: &LocalCalls, listen: SocketAdd
 
 /// Returns whether pruning has worked; `None` if this node does not lead, or cannot use the
 /// target. The making of backups reports why, or the check of the key.
-async fn if_leading(config: &Config, calls: &LocalCalls, listen: SocketAddr) -> Option<bool> {
-    let (admin, db) = open_if_leading(config, calls, listen).await.ok()??;
+async fn if_leading(config: &Config, calls: &LocalCalls, way: Way<'_>) -> Option<bool> {
+    let (admin, db) = open_if_leading(config, calls, way).await.ok()??;
     let backups = Backups::open(&config.backup, key(config).ok()?).await.ok()?;
     backups.check_is_for(&db).await.ok()?;
     tokio::select! {
