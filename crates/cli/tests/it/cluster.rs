@@ -49,15 +49,17 @@ pub(crate) fn until(bed: &Bed, of: &Served, is_so: impl Fn(&Value) -> bool) -> V
 /// Looks again and again until there is a result; fails with what was seen last if there is none
 /// in time.
 pub(crate) fn wait_for<T>(mut look: impl FnMut() -> Result<T, Value>) -> T {
-    let (mut last, began) = (Value::Null, Instant::now());
+    let (mut last, began, mut paused) = (Value::Null, Instant::now(), Duration::ZERO);
     // A look may take long itself.
-    let looks = 0..PATIENCE.as_millis() / LOOK_EVERY.as_millis();
-    for _ in looks.take_while(|_| began.elapsed() < 5 * PATIENCE) {
+    while paused < PATIENCE && began.elapsed() < 5 * PATIENCE {
         match look() {
             Ok(found) => return found,
             Err(seen) => last = seen,
         }
-        thread::sleep(LOOK_EVERY);
+        // Most looks start a process. In a long wait those would take more than the nodes do.
+        let pause = (paused / 4).clamp(LOOK_EVERY, 10 * LOOK_EVERY);
+        thread::sleep(pause);
+        paused += pause;
     }
     panic!("it has not come to that: {last}");
 }
