@@ -107,6 +107,8 @@ impl Backups {
         let mut begin = options.clone();
         let all = SaveOptions { is_full: true, ..options.clone() };
         let (mut full, mut full_from): (Full<'_>, _) = (None, Instant::now());
+        // Whether a full backup is needed whatever has changed, and whether `full` is that one.
+        let (mut needs_full, mut is_needed) = (false, false);
         let (mut copy_attempts, mut in_doubt) = (0, None);
         loop {
             let run = async {
@@ -125,6 +127,7 @@ impl Backups {
                 );
                 let Some(mut follower) = begun.await? else { return Ok(()) };
                 full = paused;
+                needs_full |= full.is_none() && std::mem::take(&mut is_needed);
                 // The changes of the time away have waited long enough.
                 let mut pause = Duration::ZERO;
                 loop {
@@ -135,10 +138,11 @@ impl Backups {
                         saved = ended(&mut full) => match saved {
                             Ok(set) => {
                                 (follower.full_bytes, follower.changed_bytes) = (set.weight(), 0);
+                                is_needed = false;
                                 told(Ok(&set));
                             }
                             Err(error) => {
-                                follower.needs_full = true;
+                                needs_full = true;
                                 full_from = Instant::now() + AGAIN_AFTER;
                                 told(Err(&error));
                             }
@@ -146,6 +150,7 @@ impl Backups {
                     }
                     let stepped = follower.step(is_stopping, &mut told).await;
                     in_doubt = follower.in_doubt.take();
+                    needs_full |= std::mem::take(&mut follower.needs_full);
                     if follower.has_gone_back {
                         copy_attempts = COPY_ATTEMPTS;
                     }
@@ -155,7 +160,8 @@ impl Backups {
                     }
                     let is_worth = is_worth_full(follower.full_bytes, follower.changed_bytes);
                     let may_begin = full.is_none() && Instant::now() >= full_from;
-                    if may_begin && (std::mem::take(&mut follower.needs_full) || is_worth) {
+                    if may_begin && (needs_full || is_worth) {
+                        is_needed = std::mem::take(&mut needs_full);
                         full =
                             Some(self.save_since(db, None, &all).map_ok(|saved| saved.0).boxed());
                     }
@@ -623,7 +629,9 @@ mod tests {
             let mut until = async |wanted| {
                 for _ in 0..100 {
                     db.put(&keyspace, "a", "1").await.unwrap();
-                    if told.recv().await == Some(wanted) {
+                    let mut all = Vec::new();
+                    told.recv_many(&mut all, usize::MAX).await;
+                    if all.contains(&wanted) {
                         return;
                     }
                 }
