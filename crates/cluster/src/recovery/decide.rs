@@ -69,8 +69,10 @@ pub struct Forced {
     /// that is lost: otherwise its number would be given to another one, which would begin with
     /// these keys.
     pub keyspaces: Vec<u32>,
-    /// True if it goes on without the split or merge at the end of its log.
-    pub undoes: bool,
+    /// Those of which a survivor knows the name, in case this replica cannot read its names.
+    pub named: Vec<u32>,
+    /// Its epoch. It goes on without a split or merge at the end of its log that leads beyond it.
+    pub epoch: u64,
 }
 
 impl Group {
@@ -205,7 +207,7 @@ impl Plan {
 
     /// Returns true if some survivor would be elected by the others: a replica votes only for one
     /// whose log is as new as its own.
-    fn can_elect(&self, number: u64) -> bool {
+    pub(super) fn can_elect(&self, number: u64) -> bool {
         self.copies(number).any(|(_, candidate)| {
             let answer = |id: ReplicaId| {
                 let voter = self.copies(number).find(|(_, copy)| copy.replica == id);
@@ -240,7 +242,9 @@ impl Plan {
         let keyspaces: BTreeSet<_> =
             self.survivors.iter().flat_map(|survey| survey.keyspaces.iter().copied()).collect();
         let (term, keyspaces) = (Term(term + TERMS_AHEAD), keyspaces.into_iter().collect());
-        Forced { node, term, config, time, keyspaces, undoes: newest.is_undone }
+        let named = self.survivors.iter().flat_map(|survey| survey.names.keys().copied());
+        let named = Vec::from_iter(named.collect::<BTreeSet<_>>());
+        Forced { node, term, config, time, keyspaces, named, epoch: newest.epoch }
     }
 }
 

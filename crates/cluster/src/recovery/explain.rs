@@ -97,7 +97,7 @@ impl Plan {
                 if copy.is_some_and(|copy| !copy.keys_left.covers(&copy.keys)) {
                     said.push("  it was being split: the new shard may need a second plan".into());
                 }
-                if forced.undoes {
+                if copy.is_some_and(|copy| copy.is_undone) {
                     said.push("  its last entry is left out: a merge that never took place".into());
                 }
                 if self.has_lifetimes(&group.keys) && group.keys != key::all_data() {

@@ -100,8 +100,8 @@ pub struct Copy {
     pub unfinished: u64,
     /// The split or merge with which its log ends, if that may not be committed. Only in a survey.
     pub reshaping: Option<Reshaping>,
-    /// True if that never took place. Only in a plan: the keys that are left and the epoch are
-    /// those before it then, so that older programs decide alike.
+    /// True if that never took place. Only in a plan, and only for people, because older programs
+    /// drop it. What decides are the keys that are left and the epoch, which are those before it.
     pub is_undone: bool,
 }
 

@@ -68,6 +68,7 @@ impl Plan {
         let has_moved = || {
             let right = self.newest_of(step.other);
             right.is_none_or(|(_, right)| right.members() != newest.members())
+                || self.can_elect(step.other) && !self.can_elect(number)
         };
         all.any(|(of, copy)| *of != number && has_gone_on(copy)) || !is_split && has_moved()
     }

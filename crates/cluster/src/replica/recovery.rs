@@ -75,13 +75,12 @@ impl Replica {
         if self.raft.term() >= forced.term {
             return Ok(());
         }
-        let Forced { term, config, time, keyspaces, undoes, .. } = forced.clone();
-        let End { epoch, last_ts, reshaping, .. } = self.end_of_log();
-        let (without, epoch) = match reshaping.filter(|_| undoes) {
-            Some((index, before)) => (Some(index), before.epoch),
-            None if undoes => return Err("its last entry is committed: make a new plan".into()),
-            None => (None, epoch),
-        };
+        let Forced { term, config, time, keyspaces, named, epoch, .. } = forced.clone();
+        let End { epoch: last_epoch, last_ts, reshaping, .. } = self.end_of_log();
+        let without = reshaping.filter(|(_, before)| before.epoch == epoch).map(|(index, _)| index);
+        if without.is_none() && last_epoch != epoch {
+            return Err("it was split or merged since the plan was made: make a new one".into());
+        }
         let until = time.max(last_ts).max(Timestamp::from_parts(self.wall_ms, 0)).next();
         let mut bodies = Vec::new();
         if self.state.version >= GAPS {
@@ -91,7 +90,7 @@ impl Replica {
             // The next leader issues what lies above the ceiling.
             let ts = until.next();
             bodies.insert(0, Body::Ceiling { ts });
-            let writes = self.new_names(&keyspaces).map_err(|error| error.to_string())?;
+            let writes = self.new_names(&keyspaces, &named);
             if !writes.is_empty() {
                 bodies.push(Body::Commit { ts, writes });
             }
@@ -223,10 +222,16 @@ impl Replica {
         Ok(names)
     }
 
-    /// Returns the rows that give names to those keyspaces that have lost theirs.
-    fn new_names(&self, keyspaces: &[u32]) -> storage::Result<Vec<Write>> {
-        let names = self.keyspace_names()?;
-        let nameless = keyspaces.iter().filter(|number| !names.values().any(|it| it == *number));
+    /// Returns the rows that give names to those keyspaces that have lost theirs. Damage must not
+    /// stop it, since the lost nodes are given up by now: then it goes by those that other nodes
+    /// have `named`, if any.
+    fn new_names(&self, keyspaces: &[u32], named: &[u32]) -> Vec<Write> {
+        let (named, names): (BTreeSet<_>, _) = match self.keyspace_names() {
+            Ok(names) => (names.values().copied().collect(), names),
+            Err(_) if named.is_empty() => return Vec::new(),
+            Err(_) => (named.iter().copied().collect(), BTreeMap::new()),
+        };
+        let nameless = keyspaces.iter().filter(|number| !named.contains(number));
         let row = |number: &u32| {
             let id = KeyspaceId(*number);
             let mut name = format!("lost-{}", id.number());
@@ -238,6 +243,6 @@ impl Replica {
         };
         let mut rows: Vec<Write> = nameless.map(row).collect();
         rows.sort();
-        Ok(rows)
+        rows
     }
 }

@@ -335,6 +335,16 @@ fn a_merge_that_nothing_contradicts_is_made_by_a_plan() {
     assert_eq!(nodes.get(SECOND, "z"), Some("1".into()));
 }
 
+/// Damages a block of each table of a node, with nothing in its caches.
+fn damage(nodes: &mut Nodes, id: u64) {
+    nodes.up.get_mut(&id).unwrap().flush(&mut Vec::new()).unwrap();
+    nodes.crash(id);
+    let disk = &nodes.disks[&id];
+    let mut tables = disk.files();
+    tables.retain(|(path, _)| path.starts_with("db/tables"));
+    tables.iter().for_each(|(path, bytes)| disk.flip_bit(path, bytes / 4, 0).unwrap());
+}
+
 /// The only node that was left could take no part.
 #[test]
 fn a_node_with_damaged_tables_is_surveyed() {
@@ -346,16 +356,35 @@ fn a_node_with_damaged_tables_is_surveyed() {
     nodes.run(100);
     (2..=5).for_each(|id| nodes.lose(id));
     nodes.run(1000);
-    nodes.up.get_mut(&1).unwrap().flush(&mut Vec::new()).unwrap();
-    nodes.crash(1);
-    let disk = &nodes.disks[&1];
-    let mut tables = disk.files();
-    tables.retain(|(path, _)| path.starts_with("db/tables"));
-    tables.iter().for_each(|(path, bytes)| disk.flip_bit(path, bytes / 4, 0).unwrap());
+    damage(&mut nodes, 1);
     let plan = nodes.plan(&[2, 3, 4, 5], WALL_MS);
     let found = &plan.survivors[0].keyspaces;
     assert!((50..99).contains(&found.len()) && found.last() == Some(&99), "{found:?}");
-    assert!(plan.decide().iter().all(|group| group.forced().is_some()));
+    nodes.apply(&plan);
+    assert_eq!(nodes.get(SECOND, "y"), Some("2".into()));
+}
+
+/// It failed after the lost nodes were given up, and so did each later plan.
+#[test]
+fn a_group_is_forced_although_its_names_cannot_be_read() {
+    let mut nodes = five();
+    let mut commit = nodes.writing(FIRST_GROUP, "a", "2");
+    let name = |id| {
+        (
+            KeyspaceId::CATALOGUE.encode(format!("k{id:04}").as_bytes()).into(),
+            Some(KeyspaceId(id).entry().into()),
+        )
+    };
+    commit.writes.splice(..0, (1..1000).map(name));
+    assert_matches!(nodes.ask(FIRST_GROUP, Request::Commit(commit)), Response::Committed { .. });
+    nodes.run(100);
+    (2..=5).for_each(|id| nodes.lose(id));
+    nodes.run(1000);
+    damage(&mut nodes, 1);
+    let plan = nodes.plan(&[2, 3, 4, 5], WALL_MS);
+    assert!(plan.survivors[0].names.is_empty());
+    nodes.apply(&plan);
+    nodes.put(SECOND, "z", "2");
 }
 
 /// The next new keyspace got its number, and began with its rows.
