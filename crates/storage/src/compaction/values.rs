@@ -124,7 +124,29 @@ pub(super) fn gather(
 pub(super) fn debt_bytes(values: &[ValuesShape], options: &CompactionOptions) -> u64 {
     let bytes: u64 = values.iter().map(|file| file.bytes).sum();
     let garbage: u64 = values.iter().map(ValuesShape::garbage_bytes).sum();
-    let allowed = u128::from(bytes) * u128::from(options.values_garbage_percent) / 100;
+    // Files with less are never copied, so writers would wait for nothing.
+    let percent = options.values_garbage_percent.max(WORN_PERCENT_MIN);
+    let allowed = u128::from(bytes) * u128::from(percent) / 100;
     // Files that have just become worn are not debt yet.
     garbage.saturating_sub(allowed as u64 + 2 * options.flush_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writers were slowed for good.
+    #[test]
+    fn garbage_that_no_compaction_takes_is_no_debt() {
+        let options = CompactionOptions {
+            values_garbage_percent: 2,
+            ..CompactionOptions::for_flush_bytes(16 << 20)
+        };
+        for (percent, is_worn) in [(8, false), (30, true)] {
+            let values =
+                [ValuesShape { number: 1, bytes: 100 << 30, live_bytes: (100 - percent) << 30 }];
+            assert_eq!(!worn(&values, &options, 0).is_empty(), is_worn);
+            assert_eq!(debt_bytes(&values, &options) > 0, is_worn);
+        }
+    }
 }

@@ -154,7 +154,8 @@ impl Pins {
         self.floor.0.fetch_max(ts.raw(), Ordering::SeqCst);
     }
 
-    /// Computes the watermark and stores it for [`Pins::cached_watermark`].
+    /// Computes the watermark and stores it for [`Pins::cached_watermark`]. It never falls,
+    /// although a pin that is about to fail may be below it.
     pub(crate) fn watermark(&self) -> Timestamp {
         let floor = self.floor.0.load(Ordering::SeqCst);
         let slots = self.slots.iter().map(|slot| slot.0.ts.load(Ordering::SeqCst));
@@ -162,8 +163,7 @@ impl Pins {
         let overflow = self.overflow.lock();
         let oldest = overflow.pins.values().fold(oldest, |oldest, pin| oldest.min(pin.0));
         drop(overflow);
-        self.watermark.fetch_max(oldest, Ordering::Relaxed);
-        Timestamp::from_raw(oldest)
+        Timestamp::from_raw(self.watermark.fetch_max(oldest, Ordering::Relaxed).max(oldest))
     }
 
     /// Returns a watermark computed earlier: it may be too low, never too high.
@@ -216,6 +216,16 @@ mod tests {
         pins.release(young);
         assert_eq!(pins.register(ts(6)), Err(ts(7)));
         assert_eq!(pins.held(), 0);
+    }
+
+    /// A flush recorded the lower one, and the next opening read a past that it did not have.
+    #[test]
+    fn a_pin_that_is_about_to_fail_does_not_take_the_watermark_back() {
+        let pins = Pins::new();
+        pins.raise_floor(ts(25));
+        assert_eq!(pins.watermark(), ts(25));
+        pins.publish(ts(15));
+        assert_eq!(pins.watermark(), ts(25));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::block::Handle;
 use super::data::DataBlock;
 use super::separators::Metadata;
 use crate::cache::{Cache, CacheStats};
+use crate::values::ValueHandle;
 
 /// Memory per block beside its contents: the header with the reference count, and rounding.
 const BLOCK_OVERHEAD_BYTES: usize = 64;
@@ -163,8 +164,10 @@ impl BlockCache {
         }
     }
 
-    pub(crate) fn insert_value(&self, file: u64, offset: u64, value: &Bytes) {
-        self.insert(file, offset, CachedBlock::Value(value.clone()), value.len());
+    /// Inserts a value, which may keep the memory of its whole record.
+    pub(crate) fn insert_value(&self, at: ValueHandle, value: &Bytes) {
+        let bytes = value.len().max(at.record_bytes as usize);
+        self.insert(at.file, at.offset, CachedBlock::Value(value.clone()), bytes);
     }
 
     pub(crate) fn insert_data(&self, table: u64, offset: u64, block: &DataBlock) {
@@ -220,4 +223,18 @@ fn mix(table: u64, offset: u64) -> u64 {
     state = (state ^ (state >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     state = (state ^ (state >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
     state ^ (state >> 33)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With long keys, the cache held several times its capacity.
+    #[test]
+    fn a_value_counts_with_the_key_in_its_record() {
+        let at = ValueHandle { file: 1, offset: 0, record_bytes: 20_000, value_bytes: 4, crc: 0 };
+        let cache = BlockCache::new(64 << 20);
+        cache.insert_value(at, &Bytes::from("four"));
+        assert!(cache.value(1, 0).is_some() && cache.stats().bytes >= 20_000);
+    }
 }

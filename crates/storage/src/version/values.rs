@@ -42,7 +42,7 @@ impl LiveValues {
             return Ok(value);
         }
         let value = self.file.read(key, handle)?;
-        cache.insert_value(handle.file, handle.offset, &value);
+        cache.insert_value(handle, &value);
         Ok(value)
     }
 }
