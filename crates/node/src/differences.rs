@@ -60,7 +60,7 @@ pub(crate) fn log(found: &Difference) {
             shard,
             digest = digest_of(node),
             most,
-            "a node has other data than most: it gets them anew once all others are there"
+            "a node has other data than most: `holm cluster` says what follows"
         );
     }
 }

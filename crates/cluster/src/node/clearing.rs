@@ -169,7 +169,8 @@ impl Node {
             }
         }
         self.flush_applied(out)?;
-        Ok(true)
+        // A node that has failed flushes nothing.
+        Ok(self.failure.is_none())
     }
 
     /// Gives the snapshots up that wait for a flush, because it has failed: they may take the space

@@ -149,3 +149,57 @@ fn of_two_copies_that_differ_both_stay() {
     nodes.run(100);
     assert_eq!((nodes.leader(), nodes.reported()), (next, vec![(FIRST_GROUP, None)]));
 }
+
+/// A copy of the wrong leader outvoted the last sound one, which was erased.
+#[test]
+fn a_copy_that_is_made_after_a_difference_does_not_decide_it() {
+    let mut nodes = Nodes::new(3);
+    let (wrong, late) = (nodes.leader(), (nodes.leader() + 1) % 3);
+    let key = KeyspaceId(1).encode(b"key 0200 is not there");
+    nodes.add_row(wrong, &key);
+    nodes.deaf = vec![(late, FIRST_GROUP)];
+    nodes.run(EVERY / 4);
+    assert_eq!(nodes.reported(), [(FIRST_GROUP, None)]);
+    // As a snapshot would bring it.
+    nodes.add_row(late, &key);
+    nodes.deaf.clear();
+    nodes.run(2 * EVERY);
+    assert_eq!(nodes.found.last().unwrap().wrong, [ReplicaId((wrong as u64 + 2) % 3 + 1)]);
+    assert_eq!((nodes.reported(), nodes.damaged()), (vec![(FIRST_GROUP, None)], vec![]));
+}
+
+/// The node was taken out at the first comparison.
+#[test]
+fn a_difference_that_has_gone_away_does_not_count_for_the_next() {
+    let mut nodes = Nodes::new(3);
+    let wrong = (nodes.leader() + 1) % 3;
+    for name in ["key 0100 is not there", "key 0200 is not there"] {
+        let (key, found) = (KeyspaceId(1).encode(name.as_bytes()), nodes.found.len());
+        nodes.add_row(wrong, &key);
+        while nodes.found.len() == found {
+            nodes.run(EVERY / 1000);
+        }
+        assert_eq!(nodes.damaged(), []);
+        (0..3).filter(|at| *at != wrong).for_each(|at| nodes.add_row(at, &key));
+        nodes.run(EVERY / 10);
+    }
+}
+
+/// The first of them was compared again and again, and the next one never.
+#[test]
+fn a_group_that_differs_does_not_hold_up_the_others() {
+    let mut nodes = Nodes::open(2, |options| NodeOptions { compare_ticks: EVERY, ..options });
+    let key = |name: &str| KeyspaceId(1).encode(name.as_bytes());
+    nodes.split(["t", "m"].map(|at| key(at).into()));
+    let next = 1 - nodes.leader();
+    for (group, name) in [(3, "u"), (4, "n")] {
+        nodes.call(group, Request::Transfer(ReplicaId(next as u64 + 1)));
+        nodes.run(1000);
+        assert_eq!(nodes.leader_of(group), next);
+        let ts = nodes.nodes[0].replica(group).unwrap().last_timestamp();
+        let row = (&key(name)[..], Value::Put(&b"was never written"[..]));
+        nodes.nodes[0].engine().put_applied(ts, [row].into_iter());
+    }
+    nodes.run(EVERY / 2);
+    assert_eq!(Vec::from_iter(nodes.found.iter().map(|it| it.group)), [3, 3, 4, 4]);
+}

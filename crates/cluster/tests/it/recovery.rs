@@ -339,6 +339,7 @@ fn a_merge_that_nothing_contradicts_is_made_by_a_plan() {
 fn damage(nodes: &mut Nodes, id: u64) {
     nodes.up.get_mut(&id).unwrap().flush(&mut Vec::new()).unwrap();
     nodes.crash(id);
+    nodes.run(1000);
     let disk = &nodes.disks[&id];
     let mut tables = disk.files();
     tables.retain(|(path, _)| path.starts_with("db/tables"));
@@ -384,7 +385,7 @@ fn a_group_is_forced_although_its_names_cannot_be_read() {
     let plan = nodes.plan(&[2, 3, 4, 5], WALL_MS);
     assert!(plan.survivors[0].names.is_empty());
     nodes.apply(&plan);
-    nodes.put(SECOND, "z", "2");
+    assert_eq!(nodes.get(SECOND, "z"), Some("1".into()));
 }
 
 /// The next new keyspace got its number, and began with its rows.

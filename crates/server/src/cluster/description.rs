@@ -212,12 +212,12 @@ fn say_differences(status: &NodeStatus) -> Vec<String> {
     let damaged = damaged.map(|node| say_damage(status, node, are_several));
     let said = others.iter().map(|(shard, node)| match node {
         Some(node) => format!(
-            "node {node} has other data in shard {shard} than most: it gets them anew by itself, \
-             once all other nodes are there"
+            "node {node} had other data in shard {shard} than most: it gets them anew by itself \
+             if the next comparison shows that again, and all other nodes are there"
         ),
         None => format!(
             "nodes have different data in shard {shard}, and it is unknown which are right: keep a \
-             copy of each directory before a node is removed"
+             copy of each directory before a node joins or is removed"
         ),
     });
     said.chain(damaged).collect()

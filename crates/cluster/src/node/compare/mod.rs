@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use base::KeyRange;
 use base::codec::Truncated;
 use bytes::Bytes;
-use raft::{ReplicaId, Ticks};
+use raft::{ReplicaId, Role, Ticks};
 
 pub(super) use self::messages::is_about;
 use self::messages::{Message, decode, encode_digest, encode_question};
@@ -41,7 +41,7 @@ use crate::options::FIRST_GROUP;
 use crate::replica::{Digest, Part, PartRead, Replica};
 
 /// Size of a part, in chunks of a snapshot.
-const PART_CHUNKS: u64 = 16;
+const PART_CHUNKS: u64 = 4;
 
 /// Maximum number of parts that a node compares in an interval. With parts of 4 MiB and an interval
 /// of a day, that is one in a second.
@@ -209,6 +209,7 @@ impl Node {
             return;
         };
         self.comparison.is_doubted &= part.group == group;
+        self.comparison.next = (part.group, part.keys.start.clone());
         let question = self.comparison.next_question;
         self.comparison.next_question += 1;
         let until = self.answer_deadline();
@@ -256,7 +257,8 @@ impl Node {
     fn end_part(&mut self, open: Open, out: &mut Vec<Output>) {
         let Open { part, digests, .. } = open;
         let every = self.comparison.every;
-        let others = self.replicas.get(&part.group).map(|it| it.raft().others().count());
+        let led = self.replicas.get(&part.group).filter(|it| it.role() == Role::Leader);
+        let others = led.map(|it| it.raft().others().count());
         let is_complete = others.is_some_and(|others| digests.values().flatten().count() > others);
         let is_different = self.judge(&part, digests, out);
         let [same, different, incomplete] = &mut self.comparison.parts;
@@ -296,12 +298,8 @@ impl Node {
         }
         let voters: Vec<_> = replica.config().voters.iter().map(|id| node_of(*id)).collect();
         let wrong = wrong_ones(&digests, &voters);
-        for node in &wrong {
-            self.report(Some(*node), part.group, out);
-        }
-        if wrong.is_empty() {
-            self.report(None, part.group, out);
-        }
+        // One at a time is taken out.
+        self.report(wrong.first().copied(), part.group, out);
         let (group, keys) = (part.group, part.keys.clone());
         out.push(Output::Difference(Difference { group, keys, digests, wrong }));
         true

@@ -5,6 +5,9 @@
 //! needs two reports with nothing else going on in between: the same leader, the same members, all
 //! of them there, and no other suspect. And each shard of the node must have a majority without it.
 //! A node that has met a damaged table reports itself.
+//!
+//! A new copy repeats that of its leader, right or wrong, and can then outvote the last sound one.
+//! So while a difference lasts, a report counts only if the first one has named the same node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +83,9 @@ impl Node {
                  shows it"
             )
         };
-        self.fail(self.suspects.damage.clone().unwrap_or_else(differs));
+        self.fail(
+            self.suspects.damage.clone().filter(|_| group == DAMAGED).unwrap_or_else(differs),
+        );
     }
 }
 
@@ -127,6 +132,12 @@ impl Node {
         }
         let (now, every) = (self.now, self.comparison.every);
         self.suspects.reports.retain(|_, (_, at)| at.after(2 * every) > now);
+        let is_member =
+            |it| self.replica(FIRST_GROUP).is_some_and(|first| first.config().contains(it));
+        let node = match self.suspects.reports.get(&group) {
+            Some((first, _)) if *first != node && first.is_none_or(is_member) => None,
+            _ => node,
+        };
         self.suspects.reports.insert(group, (node, now));
         if let Some(node) = node {
             self.suspect(node, group, out);
@@ -142,6 +153,9 @@ impl Node {
         let at = (first.term(), first.raft().current_config().0);
         let pause = self.comparison.every / DOUBT_SHARE;
         let mut is_spared = self.can_spare(first, node);
+        // After that, what was reported has gone away.
+        let lasts = 2 * pause + DAMAGE_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        self.suspects.current.take_if(|known| known.since.after(lasts) <= self.now);
         match &mut self.suspects.current {
             Some(known) if known.node == node && known.at == at => {
                 // Another group may have reported it just now.
