@@ -64,11 +64,16 @@ impl Store {
         let is_new = from == Head::default().revision;
         // Users are written with a head.
         let has_lost_head = bytes.is_none() && self.has_root(now).await?;
-        if is_new && (before.is_importing() || !(has_lost_head || self.has_records(now).await?)) {
+        // Clients of the original may have written since the copy was made.
+        let nodes = self.nodes(now).await?;
+        let was_served = !before.is_importing() && !nodes.is_empty();
+        let is_copy = nodes.iter().any(|(_, it)| ![0, self.db.id() as i64].contains(&it.database));
+        if is_new
+            && (before.is_importing()
+                || !(is_copy || has_lost_head || self.has_records(now).await?))
+        {
             return Ok(());
         }
-        // Clients of the original may have written since the copy was made.
-        let was_served = !before.is_importing() && !self.nodes(now).await?.is_empty();
         let head = match before.is_as_imported() && !is_doubted && !was_served {
             // The next import goes on from this revision.
             true => Head { compacted: from, restored: from, ..before },

@@ -1,4 +1,4 @@
-//! Snapshots as files, which `etcdctl snapshot restore` takes: the way back to etcd.
+//! Snapshots as files, which `etcdutl snapshot restore` takes: the way back to etcd.
 //!
 //! A file has the rows of one moment, without earlier ones: as if everything before had been
 //! compacted. Users and roles are not in it, because their passwords are hashed differently.

@@ -27,7 +27,8 @@ pub async fn check_replaceable(db: &Database, keyspace: &str) -> Result<()> {
     let is_served = async {
         Ok(ETCD_KEYSPACES.contains(&keyspace)
             && is_held(db).await?
-            && has_rows(db, ETCD_MEMBERS).await?)
+            // Rows that were imported have no members yet.
+            && (has_rows(db, ETCD_MEMBERS).await? || has_rows(db, ETCD_REVISIONS).await?))
     };
     match is_served.await {
         Ok(false) | Err(Error::Database(holm_client::Error::Denied(_))) => Ok(()),

@@ -88,6 +88,36 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
     }
 }
 
+/// It gave the revisions from 2 on again, and watches that went on missed them.
+#[test]
+fn the_revision_jumps_in_a_backup_from_before_the_first_key() {
+    let bed = Bed::new();
+    let (original, address) = serve(&bed, "db");
+    crate::cluster::until_true("it is a member", || {
+        post(&address, "cluster/member/list", &json!({}));
+        !bed.ok(&["--db", &original.url(), "--keyspace", "etcd-members", "scan"]).is_empty()
+    });
+    bed.ok(&["--db", &original.url(), "backup", "target"]);
+    bed.ok(&["--db", "new", "restore", "target"]);
+    let (_restored, restored) = serve(&bed, "new");
+    let [first, next] = [address, restored].map(|address| {
+        let put = post(&address, "kv/put", &json!({"key": "YQ==", "value": "MQ=="}));
+        put["header"]["revision"].as_str().unwrap().parse::<u64>().unwrap()
+    });
+    assert!(first == 2 && next > 1 << 40, "{first} {next}");
+}
+
+/// It was taken, and the next import did not notice.
+#[test]
+fn imported_rows_are_not_deleted_behind_the_api() {
+    let bed = Bed::new();
+    let (_source, address) = serve(&bed, "source");
+    post(&address, "kv/put", &json!({"key": "YQ==", "value": "MQ=="}));
+    bed.ok(&["--db", "db", "import", "--from", &format!("etcd://{address}")]);
+    let said = bed.holm(&["--db", "db", "--keyspace", "etcd", "delete", "--all"], b"");
+    assert!(said.code == 1 && said.err.contains("holds release etcd"), "{said:?}");
+}
+
 /// The server gave revisions again, and without its head it asked for no login.
 #[test]
 fn its_rows_are_replaced_only_while_no_server_has_them() {

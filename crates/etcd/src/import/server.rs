@@ -94,7 +94,9 @@ impl Etcd<'_> {
             .tcp_keepalive_retries(Some(PROBES))
             .initial_connection_window_size(WINDOW_BYTES);
         if let Some(authority) = &remote.authority {
-            let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority));
+            let mut tls = ClientTlsConfig::new()
+                .timeout(CONNECT_TIME)
+                .ca_certificate(Certificate::from_pem(authority));
             if let Some((certificate, key)) = &remote.identity {
                 tls = tls.identity(Identity::from_pem(certificate, key));
             }
@@ -202,7 +204,8 @@ impl Etcd<'_> {
             if *limit == 1 {
                 break self.range(asked).await?;
             }
-            match self.range_if_short(asked).await? {
+            // On a thin link, the same page would be late in each attempt.
+            match timeout(ANSWER_TIME / 2, self.range_if_short(asked)).await.unwrap_or(Ok(None))? {
                 Some(page) => break page,
                 None => *limit = (*limit / 16).max(1),
             }
@@ -328,9 +331,9 @@ pub(super) async fn import(
     let first = etcd.count().await?;
     let header = first.header.unwrap_or_default();
     let (cluster, mut revision, mut keys) = (header.cluster_id, header.revision, first.count);
-    let origin = origin.filter(|origin| origin.cluster == cluster);
-    let known = origin.clone().filter(|origin| origin.revision == target.head.revision);
-    // An etcd that starts on an empty directory has the same id.
+    let is_known = |it: &Origin| it.cluster == cluster && it.revision == target.head.revision;
+    let known = origin.clone().filter(is_known);
+    // An etcd that starts on an empty directory may have the same id, or another one.
     if let Some(origin) = origin.filter(|_| known.is_some() || target.head.is_importing())
         && keys * 2 < origin.last_keys()
         && (revision < origin.revision
@@ -369,10 +372,10 @@ pub(super) async fn import(
     target.end(revision, &etcd.leases().await?, Some(origin)).await
 }
 
-/// Returns true if the source has the revision of the last import, as it was then.
+/// Returns true if the source has the revision of the last import, and that is what is here.
 async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) -> Result<bool> {
     let revision = origin.revision;
-    if etcd.count_at(revision).await? != Some(origin.keys) {
+    if etcd.count_at(revision).await? != Some(origin.keys) || target.count().await? != origin.keys {
         return Ok(false);
     }
     let Some(last_put) = origin.newest.last_revision() else { return Ok(origin.keys == 0) };

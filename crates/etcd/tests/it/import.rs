@@ -209,8 +209,8 @@ async fn an_import_goes_on_while_the_source_is_changed_and_compacted() {
     assert_eq!(lease["keys"], json!(["azI="]), "k2 alone, in base64");
 }
 
-/// Makes a target take a server for the one that it has imported: an etcd keeps its id when it is
-/// restored or emptied.
+/// Makes a target take a server for the one that it has imported: an etcd with the same settings
+/// keeps its id when it is restored or emptied.
 async fn take_for_source(target: &Target, server: &Server) {
     let origin_in = async |target: &Target| {
         let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
@@ -263,7 +263,9 @@ async fn an_etcd_that_has_lost_its_data_does_not_empty_the_copy() {
         for _ in 0..writes {
             put(&emptied, "k1", "written by a client that starts anew", 0).await;
         }
-        take_for_source(&target, &emptied).await;
+        if has_ended_one || writes > 1 {
+            take_for_source(&target, &emptied).await;
+        }
         let refused = target.import(&from(&emptied)).await;
         assert_matches!(refused, Err(ImportError::SourceLost { keys: 1, keys_before: 25, .. }));
         assert_eq!(all(&target.serve().await).await.as_array().unwrap().len(), 25);
@@ -451,6 +453,31 @@ async fn a_source_that_hangs_up_is_asked_about_its_tls() {
     });
     let said = Source::Server(remote).check().await.unwrap_err().to_string();
     assert!(said.contains("ETCDCTL_CACERT") || said.contains("no connection"), "{said}");
+}
+
+/// It waited for ever.
+#[tokio::test(start_paused = true)]
+async fn a_source_that_never_answers_the_handshake_is_given_up() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let remote = Remote { address, authority: Some(Vec::new()), ..Remote::default() };
+    // Time stands still until the connection is there.
+    let _accepted = tokio::task::spawn_blocking(move || listener.accept());
+    let source = Source::Server(remote);
+    let ended = tokio::time::timeout(std::time::Duration::from_secs(3600), source.check()).await;
+    assert!(ended.unwrap().unwrap_err().to_string().contains("no connection"));
+}
+
+/// The next import found nothing changed, and the key stayed away.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_brings_back_a_key_that_was_deleted_here() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    target.import(&from(&server)).await.unwrap();
+    let rows = target.db.keyspace("etcd").await.unwrap();
+    target.db.delete(&rows, typed::encode(&b"k15".to_vec())).await.unwrap();
+    assert!(!target.import(&from(&server)).await.unwrap().is_continued);
+    assert_eq!(all(&target.serve().await).await, all(&server).await);
 }
 
 /// Its keys stayed for ever.

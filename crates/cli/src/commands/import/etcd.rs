@@ -114,7 +114,7 @@ fn tell(context: &mut Context, imported: Imported, is_running: bool) -> Result {
         grouped(revision.unsigned_abs()),
     );
     if deleted > 0 {
-        line.push_str(&format!(", and deleted {} that etcd does not have", count(deleted, "key")));
+        line.push_str(&format!(", with {}", count(deleted, "deletion")));
     }
     context.output.line(&line)?;
     if !is_continued {
