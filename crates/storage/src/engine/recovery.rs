@@ -106,6 +106,7 @@ struct Replayer<'a> {
     edit: Edit,
     records: u64,
     was_large: bool,
+    /// The newest timestamp that was issued. It may be later than the next record.
     last_ts: Timestamp,
     /// The last commit in `edit`'s tables.
     flushed_ts: Timestamp,
@@ -155,7 +156,7 @@ impl Replayer<'_> {
         memtable.raise_floor(self.watermark);
         if self.full == Full::Kept {
             let memtable = Arc::new(memtable);
-            let sealed = Sealed { memtable, seal_ts: self.last_ts, log_end: next };
+            let sealed = Sealed { memtable, seal_ts: self.previous_ts, log_end: next };
             self.sealed.insert(0, Arc::new(sealed));
             return Ok(());
         }
@@ -178,7 +179,7 @@ impl Replayer<'_> {
         self.edit.added.extend(edit.added);
         self.edit.added_values.extend(edit.added_values);
         self.edit.log_start = Some(next.0);
-        self.flushed_ts = self.last_ts;
+        self.flushed_ts = self.previous_ts;
         Ok(())
     }
 
@@ -299,6 +300,9 @@ pub(super) fn open(
     let log_start = Lsn(edit.log_start.unwrap_or(start.0)).max(wal.start());
     if state.log_start == 0 || edit.log_start.is_some() {
         // Records before `log_start` will not be replayed again.
+        if edit.log_start.is_some() {
+            wal.sync_recovered()?;
+        }
         wal.sync_to(log_start)?;
         edit.log_start = Some(log_start.0);
         edit.log_index = Some(last_index.max(state.log_index));

@@ -240,13 +240,15 @@ impl Engine {
             live_bytes: levels.iter().map(|level| level.value_bytes).sum(),
         };
         let counters = &self.counters;
+        // Not in the literal, which would keep the guard while it takes the lock of compactions.
+        let checkpoint_ts = lock(&self.manifest).state().checkpoint_ts;
         EngineStats {
             memtable_keys: view.memtables().map(|memtable| memtable.len()).sum(),
             memtable_bytes: view.memtables().map(|memtable| memtable.memory_bytes()).sum(),
             sealed: view.sealed.len(),
             wal: self.wal.stats(),
             log_bytes: self.log_bytes(),
-            checkpoint_ts: lock(&self.manifest).state().checkpoint_ts,
+            checkpoint_ts,
             flushes: get(&counters.flushes),
             flushed_bytes: get(&counters.flushed_bytes),
             compactions: get(&counters.compactions),

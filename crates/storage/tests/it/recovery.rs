@@ -6,12 +6,13 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use env::{CrashMode, Disk, SimDisk};
 use storage::{Compacted, Engine, EngineOptions, Error, MemoryOptions, Value};
 
 use crate::engine::{
-    PATH, engine, flush, flush_sealed, get, open, options, put, seal, sync, tables, ts, write,
+    PATH, engine, flush, flush_sealed, get, load, open, options, put, seal, sync, tables, ts, write,
 };
 
 fn segments(disk: &SimDisk) -> Vec<String> {
@@ -246,6 +247,39 @@ fn an_opening_with_little_memory_does_not_keep_all_large_commits() {
     let engine = Arc::new(Engine::open(disk, Path::new(PATH), options).unwrap().0);
     assert!(engine.stats().memtable_bytes < 3 << 20, "{:?}", engine.stats());
     assert!((1..=8).all(|n| get(&engine, 8, &format!("{n}")) == Some(vec![n as u8; 1 << 20])));
+}
+
+/// It named the watermark, although the last commits below that were only in the log.
+#[test]
+fn an_opening_that_flushes_names_the_last_commit_in_its_tables() {
+    let disk = SimDisk::new();
+    let before = engine(&disk);
+    put(&before, 1, "first", b"1");
+    seal(&before, 1);
+    (2..=9).for_each(|n| _ = put(&before, n, &format!("{n}"), &vec![n as u8; 1 << 20]));
+    before.collect(ts(9));
+    flush_sealed(&before, 9).unwrap();
+    let disk = Arc::new(disk.crash(CrashMode::LoseUnsynced));
+    let options = EngineOptions { memory: MemoryOptions::of_budget(4 << 20), ..options() };
+    let stats = Engine::open(disk, Path::new(PATH), options).unwrap().0.stats();
+    assert_eq!(stats.checkpoint_ts, ts(9 - stats.memtable_keys as u64));
+    assert!((1..8).contains(&stats.memtable_keys), "{stats:?}");
+}
+
+/// They took two locks in opposite orders, and no commit ended from then on.
+#[test]
+fn statistics_are_read_beside_bulk_loads() {
+    let (engine, is_done) = (engine(&SimDisk::new()), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                engine.stats();
+            }
+        });
+        (1..=200).for_each(|n| load(&engine, n, [format!("{n:04}")].into_iter(), b"1"));
+        is_done.store(true, Ordering::Relaxed);
+    });
+    assert_eq!(engine.stats().checkpoint_ts, ts(200));
 }
 
 /// Segments are reused after a checkpoint; their old records must never be replayed.
