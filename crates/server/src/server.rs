@@ -12,7 +12,7 @@
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use holm::Db;
@@ -141,11 +141,11 @@ impl Server {
         let dispatch = Dispatch { host: host.clone(), route: route.clone(), others };
         let (phase, phases) = watch::channel(Phase::Serving);
         let accepting = tokio::spawn(accept(listener, dispatch, nodes, phases));
-        let _tasks = Tasks { accepting, looking_after: tokio::spawn(host.look_after()) };
+        let tasks = Tasks(Mutex::new(vec![accepting, tokio::spawn(host.look_after())]));
         // Not aborted with those: while the server ends, calls may wait for locks to expire.
         tokio::spawn(Service::look_after(Arc::downgrade(&host)));
         let calls = Arc::downgrade(&calls);
-        Ok(Running { address, host, route, calls, phase, gone, _tasks })
+        Ok(Running { address, host, route, calls, phase, gone, tasks })
     }
 }
 
@@ -158,23 +158,25 @@ pub struct Running {
     phase: watch::Sender<Phase>,
     /// Resolves when the last call has ended.
     gone: oneshot::Receiver<()>,
-    _tasks: Tasks,
+    tasks: Tasks,
 }
 
 /// Background tasks, aborted on drop.
-struct Tasks {
-    accepting: JoinHandle<()>,
-    looking_after: JoinHandle<()>,
-}
+struct Tasks(Mutex<Vec<JoinHandle<()>>>);
 
 impl Drop for Tasks {
     fn drop(&mut self) {
-        self.accepting.abort();
-        self.looking_after.abort();
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).iter().for_each(JoinHandle::abort);
     }
 }
 
 impl Running {
+    /// Runs a task until the server is closed. The closing would wait for one that has a route,
+    /// which may in turn wait for other nodes without end.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.0.lock().unwrap_or_else(PoisonError::into_inner).push(tokio::spawn(task));
+    }
+
     /// Returns the address that the server listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -278,8 +280,8 @@ impl Running {
             service.sessions.close();
             service.db.clone()
         });
-        let Running { host, route, phase, mut gone, _tasks, .. } = self;
-        drop((host, route, _tasks));
+        let Running { host, route, phase, mut gone, tasks, .. } = self;
+        drop((host, route, tasks));
         if tokio::time::timeout_at(deadline, &mut gone).await.is_err() {
             phase.send_replace(Phase::Gone);
             // Always succeeds, because dropping the host sends on the channel.

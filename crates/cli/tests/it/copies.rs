@@ -5,7 +5,8 @@ use std::time::Duration;
 use holm_client::Database;
 
 use crate::bed::Bed;
-use crate::cluster::three;
+use crate::cluster::{three, wait_for};
+use crate::sharded::{leaders, split};
 
 #[test]
 fn every_node_reads_the_same_moment_from_its_own_copies() {
@@ -43,5 +44,32 @@ fn every_node_reads_the_same_moment_from_its_own_copies() {
                 assert_eq!(found, value.as_bytes(), "round {round}");
             }
         }
+    });
+}
+
+/// It knew the voters only while it led, or from another leader.
+#[test]
+fn a_former_leader_reads_the_past_while_its_shard_has_none() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "0"]);
+    split(&bed, &nodes[0], "m");
+    let own = leaders(&bed, &nodes[0], 2)[1] as usize - 1;
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let db = Database::open(&nodes[own].url()).await.unwrap();
+        let keyspace = db.keyspace("default").await.unwrap();
+        let past = db.at(db.put(&keyspace, "z", "1").await.unwrap()).await.unwrap();
+        db.put(&keyspace, "z", "2").await.unwrap();
+        let read = async || past.get(&keyspace, "z").await.unwrap().unwrap();
+        assert_eq!(read().await, "1");
+        let others = nodes.iter().enumerate().filter(|(at, _)| *at != own);
+        others.for_each(|(_, node)| node.signal("-KILL"));
+        // Until it has given the leadership up.
+        let status = ["--db", &nodes[own].url(), "status"];
+        wait_for(|| match String::from_utf8(bed.holm(&status, b"").out).unwrap() {
+            said if said.contains("no node leads") => Ok(()),
+            said => Err(said.into()),
+        });
+        assert_eq!(read().await, "1");
     });
 }

@@ -5,13 +5,16 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
+use holm_client::{Database, WatchFrom};
 use protocol::v1::GetRequest;
 use protocol::v1::database_client::DatabaseClient;
 use tonic::transport::Endpoint;
 
 use crate::bed::Bed;
-use crate::cluster::{lead, three_in, wait_for};
+use crate::cluster::{can_lose, five, lead, three_in, until, until_true, wait_for};
+use crate::moves::put_on;
 use crate::served::Served;
+use crate::sharded::{leaders, split};
 
 /// Returns a frame of HTTP/2.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -72,4 +75,29 @@ fn a_node_that_drains_follows_new_leaders() {
         nodes[2].signal("-TERM");
         nodes[2].log_to("stopped_at_once");
     }
+}
+
+/// The work for its watches waited for the time of the cluster, and the end of the node for that.
+#[test]
+fn a_node_with_a_watch_ends_while_the_first_shard_has_no_leader() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
+    let shard = split(&bed, &nodes[0], "m");
+    let status = until(&bed, &nodes[0], can_lose(1));
+    let voters = (1..=5).filter(|node| status["members"][*node as usize - 1]["votes"] == true);
+    let lost: Vec<u64> = voters.take(2).collect();
+    let left = Vec::from_iter((1..=5).filter(|node| !lost.contains(node)));
+    put_on(&bed, &nodes[0], shard, left.try_into().unwrap());
+    let own = leaders(&bed, &nodes[0], 2)[1] as usize - 1;
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _watch = runtime.block_on(async {
+        let db = Database::open(&nodes[own].url()).await.unwrap();
+        db.watch(&db.keyspace("default").await.unwrap(), "x".., WatchFrom::Now).await.unwrap()
+    });
+    lost.iter().for_each(|node| nodes[*node as usize - 1].signal("-KILL"));
+    // That work is done every five seconds.
+    thread::sleep(Duration::from_secs(7));
+    nodes[own].signal("-TERM");
+    until_true("the node ends", || nodes[own].exit_code().is_some());
 }

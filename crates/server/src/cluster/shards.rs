@@ -135,7 +135,7 @@ pub(super) async fn split(
             return Err(wrong_number(request.shard));
         }
         // Another node has given it the number, and asks again if this one does not lead.
-        return match split_at(route, node, &request, &at).await? {
+        return match split_at(route, node, None, request.shard, &at).await? {
             true => Ok(request.shard),
             false => Err(no_leader("another node leads the shard now: ask again".into())),
         };
@@ -165,7 +165,7 @@ pub(super) async fn split(
     let request = v1::SplitRequest { shard, ..request };
     // Leaders may change meanwhile, and the answer of the last one may be lost.
     while !has(route, shard) {
-        match split_at(route, node, &request, &at).await {
+        match split_at(route, node, Some(&request), request.shard, &at).await {
             Ok(true) => break,
             Ok(false) => {}
             Err(refusal) if request.may_merge => return Err(refusal),
@@ -254,11 +254,13 @@ fn has(route: &Route, shard: u64) -> bool {
     split.gateway.numbered(shard).is_some()
 }
 
-/// Splits a shard once, here or at the node that leads it; returns false if its leader has changed.
+/// Splits a shard once, here or by a request to the node that leads it; returns false if its leader
+/// has changed. A request of another node is not passed on: it could go round without end.
 async fn split_at(
     route: &Route,
     node: &Arc<Node>,
-    request: &v1::SplitRequest,
+    request: Option<&v1::SplitRequest>,
+    new: u64,
     at: &Bytes,
 ) -> Result<bool, Status> {
     let now = route.now().clone();
@@ -273,13 +275,14 @@ async fn split_at(
         Served::Away(Some(leader)) => return split_there(leader, request).await,
         _ => FIRST_SHARD,
     };
-    let (node, new, at) = (node.clone(), request.shard, at.clone());
+    let (node, at) = (node.clone(), at.clone());
     let done = blocking(move || node.split(of, new, &at)).await?;
     done.map_err(|error| to_status(&Error::Invalid(error.to_string())))
 }
 
 /// Has another node split a shard; returns false if it does not lead it, or does not answer.
-async fn split_there(leader: &Leader, request: &v1::SplitRequest) -> Result<bool, Status> {
+async fn split_there(leader: &Leader, request: Option<&v1::SplitRequest>) -> Result<bool, Status> {
+    let Some(request) = request else { return Ok(false) };
     match leader.split(request.clone()).await {
         Ok(()) => Ok(true),
         Err(status) if matches!(kind_of(&status), Some(Kind::NotLeader(_)) | None) => Ok(false),

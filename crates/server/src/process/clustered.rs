@@ -351,17 +351,17 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), CLOSED_EVERY, look));
         tokio::spawn(log_outages(Arc::downgrade(node)));
-        tokio::spawn(tell_ages(running.route(), Arc::downgrade(node), self.config.retention));
-        tokio::spawn(end_lifetimes(running.route()));
-        tokio::spawn(move_watches(running.route()));
+        running.spawn(tell_ages(running.route(), Arc::downgrade(node), self.config.retention));
+        running.spawn(end_lifetimes(running.route()));
+        running.spawn(move_watches(running.route()));
         let limits = Limits {
             size: self.config.shard_size,
             copies: self.config.replicas,
             calls_per_s: self.config.shard_calls,
         };
         let directory = self.config.db.clone();
-        tokio::spawn(split_the_large(running.route(), Arc::downgrade(node), limits, directory));
-        tokio::spawn(merge_the_small(running.route(), Arc::downgrade(node), limits));
+        running.spawn(split_the_large(running.route(), Arc::downgrade(node), limits, directory));
+        running.spawn(merge_the_small(running.route(), Arc::downgrade(node), limits));
         self.console.show(running.calls());
         let (options, environment) = (self.shard_options(), self.environment.clone());
         let copies = Copies { node: Arc::downgrade(node), options, environment };

@@ -60,9 +60,9 @@ impl Following {
             tokio::select! {
                 biased;
                 done = &mut event => return Ok(done),
-                // The node holds the senders, so the channels stay open.
-                _ = self.leadership.changed() => {}
-                _ = self.views.changed() => {}
+                // The senders of a node that has failed are gone before it says so.
+                Ok(()) = self.leadership.changed() => {}
+                Ok(()) = self.views.changed() => {}
                 () = self.opening.wait() => {}
                 () = self.known.opening.wait() => {}
             }

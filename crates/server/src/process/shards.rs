@@ -142,7 +142,9 @@ impl Known {
     fn copy(&mut self, host: &Arc<Host>, view: &ShardView) -> Option<Arc<OwnCopy>> {
         let place = Place { shard: view.group, epoch: view.epoch };
         let own = self.node.id();
-        if view.group != node::FIRST_SHARD && !view.voters.iter().any(|(node, _)| *node == own) {
+        // Only a leader tells the voters, so they are unknown while the shard has none.
+        let is_elsewhere = !view.voters.is_empty() && view.voters.iter().all(|it| it.0 != own);
+        if view.group != node::FIRST_SHARD && is_elsewhere {
             return None;
         }
         // This node may hear of the new shard of a split before it has the next epoch of the old.
