@@ -280,7 +280,7 @@ impl Feed {
 
     /// Follows the changes until one is not the next.
     async fn follow_to_gap(&self, store: &Store, mut watch: holm_client::Watch) {
-        let mut ahead = Ahead::at(*self.news.borrow() + 1);
+        let (mut ahead, mut has_waited) = (Ahead::at(*self.news.borrow() + 1), false);
         loop {
             let next = match watch.next_change().await {
                 Ok(changes) => loop {
@@ -292,6 +292,7 @@ impl Feed {
                 Err(error) => Err(error),
             };
             let expected = *self.news.borrow() + 1;
+            let is_told = std::mem::replace(&mut has_waited, next.is_err());
             match next {
                 // An older one is a row that another program has written again.
                 Ok(Some(commit)) if commit.events[0].row.mod_revision != expected => return,
@@ -301,7 +302,12 @@ impl Feed {
                     warn!(event = "etcd_feed_begins_anew", %error, "etcd watches catch up");
                     return tokio::time::sleep(AGAIN_AFTER).await;
                 }
-                Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+                Err(error) => {
+                    if !is_told {
+                        warn!(event = "etcd_feed_waits", %error, "etcd watches get their events later");
+                    }
+                    tokio::time::sleep(AGAIN_AFTER).await;
+                }
             }
         }
     }
@@ -417,14 +423,13 @@ impl Feed {
 
 /// Returns true if a watch does not go on after an error.
 pub(crate) fn is_over(error: &Error) -> bool {
-    !matches!(error, Error::Unreachable { .. } | Error::Busy { .. } | Error::Server { .. })
+    !matches!(error, Error::Unreachable { .. } | Error::Busy { .. })
 }
 
-/// Returns true if a read has met damage, and another node may soon lead that has none. Notes the
-/// time of the first such read.
+/// Returns true if a read has met damage, and another node may soon lead that has none; or an error
+/// of the server, as from its disk, that has not lasted yet. Notes the time of the first such read.
 pub(crate) fn may_be_mended(store: &Store, error: &Error, first: &OnceLock<Instant>) -> bool {
-    error.is_damage()
-        && (store.is_shared)()
+    (error.is_damage() && (store.is_shared)() || matches!(error, Error::Server { .. }))
         && first.get_or_init(Instant::now).elapsed() < DAMAGED_TIME
 }
 
@@ -437,6 +442,19 @@ mod tests {
     use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use crate::turn::Ask;
     use crate::writer::Writer;
+
+    /// A read error of the disk comes as one, and all watches of the stream waited for ever.
+    #[tokio::test]
+    async fn an_error_of_the_server_is_not_waited_for_without_end() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let (store, first) = (Store::open(db).await.unwrap(), OnceLock::new());
+        let error = Error::Server { what: "read: Input/output error".into() };
+        tokio::time::pause();
+        assert!(may_be_mended(&store, &error, &first));
+        tokio::time::advance(DAMAGED_TIME).await;
+        assert!(is_over(&error) && !may_be_mended(&store, &error, &first));
+    }
 
     #[test]
     fn commits_of_other_keys_are_passed_up_to_the_next_change() {

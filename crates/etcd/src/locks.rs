@@ -27,7 +27,7 @@ use crate::proto::v3electionpb::{
 use crate::proto::v3lockpb::{
     LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server,
 };
-use crate::services::Api;
+use crate::services::{Api, spawn_stream};
 use crate::turn::{Ask, Reply};
 use crate::{refusal, validate};
 
@@ -183,14 +183,11 @@ impl election_server::Election for Api {
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Self::ObserveStream> {
         let (api, caller) = (self.clone(), Caller::of(&request));
-        let name = request.into_inner().name;
+        let (lost, name) = (self.contact.lost_for(&request), request.into_inner().name);
         let (out, stream) = mpsc::channel(4);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = out.closed() => {}
-                Err(refusal) = api.send_leaders(&caller, &name, &out) => {
-                    let _ = out.send(Err(refusal)).await;
-                }
+        spawn_stream(out.clone(), lost, async move {
+            if let Err(refusal) = api.send_leaders(&caller, &name, &out).await {
+                let _ = out.send(Err(refusal)).await;
             }
         });
         Ok(Response::new(tokio_stream::wrappers::ReceiverStream::new(stream)))

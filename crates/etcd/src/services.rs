@@ -260,7 +260,7 @@ impl Api {
 
 /// Serves a stream in a task of its own while its client is there, and ends it with a refusal once
 /// its leader is `lost`.
-fn spawn_stream<T: Send + 'static>(
+pub(crate) fn spawn_stream<T: Send + 'static>(
     out: mpsc::Sender<std::result::Result<T, Status>>,
     lost: impl Future<Output = ()> + Send + 'static,
     serve: impl Future<Output = ()> + Send + 'static,

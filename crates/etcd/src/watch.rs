@@ -89,8 +89,8 @@ struct Out {
     /// Held from the first fragment of a revision to the last: clients lose what comes in between.
     turn: Arc<Mutex<()>>,
     catching_up: Arc<Semaphore>,
-    /// Held by one that catches up over a revision with many previous rows, which may be large.
-    many_previous: Arc<Mutex<()>>,
+    /// The previous rows that those which catch up may hold together. They may be large.
+    previous: Arc<Semaphore>,
 }
 
 impl Out {
@@ -98,7 +98,7 @@ impl Out {
         Out {
             sender,
             turn: Arc::default(),
-            many_previous: Arc::default(),
+            previous: Arc::new(Semaphore::new(PREVIOUS_AT_ONCE)),
             catching_up: Arc::new(Semaphore::new(CATCHING_UP_MAX)),
         }
     }
@@ -516,6 +516,8 @@ impl Watchers {
         if next < head.first_event() {
             return self.cancelled(id, 0, head.first_event()).await;
         }
+        // They would be dropped when they are reached, because this watch begins later.
+        self.questions.iter_mut().for_each(|revision| *revision = head.revision.max(*revision));
         let filters: Vec<FilterType> = request.filters().collect();
         let watcher = Watcher {
             id,

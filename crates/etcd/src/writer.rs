@@ -7,7 +7,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use base::limits::{KEY_BYTES_MAX, TRANSACTION_SHARDS_MAX};
@@ -16,6 +16,7 @@ use holm_client::{Durability, Error, Result};
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::access::{Locked, Place};
@@ -114,6 +115,8 @@ impl Request {
 pub(crate) struct Writer {
     jobs: mpsc::Sender<Job>,
     renewals: mpsc::Sender<Job>,
+    /// Until when renewals take their own queue at once, because one has waited for the other.
+    held_up_until: Arc<Mutex<Option<Instant>>>,
     /// Kilobytes of requests that may wait.
     room: Arc<Semaphore>,
     /// `None` if the database is not that of this server.
@@ -136,7 +139,8 @@ impl Writer {
         };
         let jobs = start(Queue::All, has_shards);
         let room = Arc::new(Semaphore::new(QUEUE_KB));
-        Writer { jobs, renewals: start(Queue::Renewals, Arc::new(|| false)), room, relay: None }
+        let renewals = start(Queue::Renewals, Arc::new(|| false));
+        Writer { jobs, renewals, held_up_until: Arc::default(), room, relay: None }
     }
 
     /// Has it give its requests to the writer of the leader while other servers write, too.
@@ -148,7 +152,8 @@ impl Writer {
     #[cfg(test)]
     pub(crate) fn stopped() -> Writer {
         let room = Arc::new(Semaphore::new(QUEUE_KB));
-        Writer { jobs: mpsc::channel(1).0, renewals: mpsc::channel(1).0, room, relay: None }
+        let (jobs, renewals) = (mpsc::channel(1).0, mpsc::channel(1).0);
+        Writer { jobs, renewals, held_up_until: Arc::default(), room, relay: None }
     }
 
     /// Waits until a request is carried out, and durable.
@@ -201,7 +206,12 @@ impl Writer {
     pub(crate) async fn renew(&self, caller: Caller, id: i64) -> Outcome {
         let asked = Asked { caller: caller.clone(), ask: Ask::Renew(id) };
         let aside = async {
-            tokio::time::sleep(RENEWAL_TIME).await;
+            let until = || self.held_up_until.lock().unwrap_or_else(PoisonError::into_inner);
+            // If each waited, a stream could renew only a thousand leases a second.
+            if until().is_none_or(|until| until <= Instant::now()) {
+                tokio::time::sleep(RENEWAL_TIME).await;
+                *until() = Some(Instant::now() + 4 * RENEWAL_TIME);
+            }
             or_stopped(ask_in(&self.renewals, asked, None, false, None).await)
         };
         tokio::select! {
@@ -290,7 +300,7 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         };
         let replies = match replies {
             // One of them may be the reason: the others must not suffer.
-            Err(error) if some > 1 && may_be_of_one(&error) => {
+            Err(error) if some > 1 && may_be_of_one(&error, jobs) => {
                 most = some / 2;
                 continue;
             }
@@ -318,8 +328,14 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
 }
 
 /// Returns true if nothing was written, and the requests might succeed without one of them.
-fn may_be_of_one(error: &Error) -> bool {
-    matches!(error, Error::TooLarge { .. } | Error::Invalid(_)) || error.is_damage()
+fn may_be_of_one(error: &Error, jobs: &[Job]) -> bool {
+    // A full disk takes a few deletes, and nothing beside them.
+    let deletes = |job: &Job| {
+        matches!(job.request.asked.ask, Ask::Delete(_) | Ask::Revoke(_) | Ask::Expire { .. })
+    };
+    matches!(error, Error::TooLarge { .. } | Error::Invalid(_))
+        || error.is_damage()
+        || error.is_disk_full() && jobs.iter().any(deletes)
 }
 
 /// Returns how many requests the next transaction takes, after one that has answered some.

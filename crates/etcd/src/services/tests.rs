@@ -116,6 +116,24 @@ async fn streams_that_require_a_leader_end_without_one() {
     assert!(String::from_utf8_lossy(&answer.unwrap().to_bytes()).contains("no leader"));
 }
 
+/// Its client went on believing in the old leader.
+#[tokio::test]
+async fn so_does_that_of_an_observer() {
+    use futures_util::StreamExt;
+
+    use crate::proto::v3electionpb::LeaderRequest;
+    use crate::proto::v3electionpb::election_server::Election;
+    let directory = tempfile::tempdir().unwrap();
+    let mut api = open(Database::open(directory.path().to_str().unwrap()).await.unwrap(), 1).await;
+    tokio::time::pause();
+    Arc::get_mut(&mut api.0).unwrap().contact = Contact::start(std::future::pending);
+    let mut request = Request::new(LeaderRequest { name: "a".into() });
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let mut leaders = api.observe(request).await.unwrap().into_inner();
+    let ended = tokio::time::timeout(Duration::from_secs(10), leaders.next()).await;
+    assert_eq!(ended.unwrap().unwrap().unwrap_err().message(), "etcdserver: no leader");
+}
+
 #[tokio::test]
 async fn all_members_name_the_same_leader() {
     let directory = tempfile::tempdir().unwrap();

@@ -101,11 +101,9 @@ pub(super) async fn tell(
     watcher: &mut Watcher,
     commits: Vec<Arc<Commit>>,
 ) -> Result<(), Gone> {
-    let is_long = |commit: &Arc<Commit>| commit.events.len() > GATHERED_MAX;
-    let _alone = match watcher.wants_previous && commits.iter().any(is_long) {
-        true => Some(out.many_previous.lock().await),
-        false => None,
-    };
+    let events: usize = commits.iter().map(|commit| commit.events.len()).sum();
+    let rows = if watcher.wants_previous { events.min(PREVIOUS_AT_ONCE) } else { 0 };
+    let _room = out.previous.acquire_many(rows as u32).await;
     watcher.tell_some(api, out, &commits).await
 }
 

@@ -151,6 +151,27 @@ async fn progress_is_not_older_than_a_write_that_was_acknowledged() {
     assert_eq!(answers.try_recv().unwrap().unwrap().decoded().header.unwrap().revision, 2);
 }
 
+/// It was never answered.
+#[tokio::test]
+async fn a_question_for_progress_outlasts_a_watch_that_is_created_after_it() {
+    let (_directory, api) = api().await;
+    let (out, mut answers) = mpsc::channel(4);
+    let mut stream = Watchers::new(api.clone(), Caller::Server, out);
+    let create = WatchCreateRequest { key: "a".into(), ..Default::default() };
+    for asked in
+        [RequestUnion::ProgressRequest(Default::default()), RequestUnion::CreateRequest(create)]
+    {
+        put(&api, "a").await;
+        let request = WatchRequest { request_union: Some(asked) };
+        assert!(stream.asked_all(vec![Ok(request)]).await.is_ok());
+    }
+    assert_eq!(stream.questions, [3]);
+    let _listener = api.feed.listen().await;
+    assert!(stream.answer_questions().await.is_ok());
+    assert!(answers.try_recv().unwrap().unwrap().decoded().created);
+    assert_eq!(answers.try_recv().unwrap().unwrap().decoded().watch_id, NO_WATCH);
+}
+
 async fn put(api: &Api, key: &str) {
     let put = PutRequest { key: key.into(), ..PutRequest::default() };
     api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();

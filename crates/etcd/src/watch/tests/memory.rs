@@ -48,9 +48,9 @@ async fn a_stream_holds_only_the_commits_that_it_is_sending() {
     }
 }
 
-/// Sixteen of them each read all that one request had deleted.
+/// Sixteen of them each read all that was deleted.
 #[tokio::test]
-async fn watches_of_a_stream_read_many_previous_rows_one_after_the_other() {
+async fn watches_of_a_stream_share_its_room_for_previous_rows() {
     let (_directory, api) = api().await;
     let _listener = api.feed.listen().await;
     join_all((1..=20).map(|key| put(&api, key))).await;
@@ -63,9 +63,9 @@ async fn watches_of_a_stream_read_many_previous_rows_one_after_the_other() {
     assert!(send(&out, WatchResponse::default()).await.is_ok());
     let mut told = pin!(behind::tell(&api, &out, &mut watcher, commits));
     assert!(told.as_mut().now_or_never().is_none());
-    assert!(out.many_previous.try_lock().is_err());
+    assert_eq!(out.previous.available_permits(), PREVIOUS_AT_ONCE - 20);
     answers.recv().await;
-    assert!(told.await.is_ok() && out.many_previous.try_lock().is_ok());
+    assert!(told.await.is_ok() && out.previous.available_permits() == PREVIOUS_AT_ONCE);
     let events = answers.recv().await.unwrap().unwrap().decoded().events;
     assert_eq!(events.iter().flat_map(|event| &event.prev_kv).count(), 20);
 }

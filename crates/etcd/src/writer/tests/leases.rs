@@ -88,6 +88,41 @@ async fn a_lease_is_renewed_while_other_requests_wait() {
 }
 
 #[tokio::test]
+async fn only_the_first_renewal_waits_for_other_requests_then() {
+    let (jobs, _never_read) = mpsc::channel(QUEUE);
+    let stuck = Writer { jobs, ..Writer::stopped() };
+    tokio::time::pause();
+    let began = Instant::now();
+    for _ in 0..10 {
+        stuck.renew(Caller::Server, 7).await.unwrap_err();
+    }
+    assert!((RENEWAL_TIME..2 * RENEWAL_TIME).contains(&began.elapsed()));
+}
+
+/// Together they were too much for it, in each attempt.
+#[tokio::test]
+async fn leases_that_are_due_together_end_on_a_full_disk() {
+    let disk = env::SimDisk::new();
+    let environment =
+        holm::Environment { disk: Arc::new(disk.clone()), ..holm::Environment::system() };
+    let db = holm::Options::new().open_in(environment, "db").unwrap();
+    let writer = Writer::start(Store::open(db.into()).await.unwrap());
+    for id in 1..=32 {
+        writer.ask(Caller::Server, Ask::Grant { id, ttl: 60 }).await.unwrap();
+        writer.ask(Caller::Server, put(&format!("key {id}"), id)).await.unwrap();
+    }
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    let value = vec![7; 100_000];
+    let fill =
+        || Ask::Put(PutRequest { key: "a".into(), value: value.clone(), ..Default::default() });
+    while writer.ask(Caller::Server, fill()).await.is_ok() {}
+    let ends = (1..=32).map(|id| writer.ask(Caller::Server, Ask::Revoke(id)));
+    for ended in futures_util::future::join_all(ends).await {
+        ended.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn leases_that_were_renewed_elsewhere_are_read_again_together() {
     let (_directory, store, writer) = start().await;
     let mut known = Known::default();
