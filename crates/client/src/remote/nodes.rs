@@ -19,7 +19,7 @@ use protocol::connect::FailTogether;
 use protocol::local::LocalServer;
 use protocol::small::{Alone, Answered, SmallCalls, read_answer};
 use protocol::v1::database_client::DatabaseClient;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use types::{Error, Result};
 
@@ -210,7 +210,10 @@ impl Node {
 
     /// Returns true if its port accepts connections. Calls that have failed together ask once.
     pub(super) async fn takes_connections(&self) -> bool {
-        let mut probed = self.probed.lock().await;
+        // A future that is not polled may have the lock, such as that of a watch that waits.
+        let Ok(mut probed) = timeout(PROBED_TIME, self.probed.lock()).await else {
+            return takes_connections(&self.address).await;
+        };
         if let Some((is_taken, _)) = probed.filter(|(_, at)| at.elapsed() < PROBED_TIME) {
             return is_taken;
         }
@@ -343,6 +346,15 @@ mod tests {
         open.clear();
         drop(node.stream_client(Window::Narrow).unwrap());
         assert_eq!(connections(), 1);
+    }
+
+    /// All later calls of its task waited for ever, also when the server was back.
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_does_not_wait_for_one_that_is_not_polled() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = Node::new(&listener.local_addr().unwrap().to_string(), &Options::new()).unwrap();
+        let _parked = node.probed.lock().await;
+        assert!(timeout(60 * PROBED_TIME, node.takes_connections()).await.is_ok());
     }
 
     #[tokio::test]
