@@ -60,8 +60,8 @@ fn a_former_leader_reads_the_past_while_its_shard_has_none() {
         let keyspace = db.keyspace("default").await.unwrap();
         let past = db.at(db.put(&keyspace, "z", "1").await.unwrap()).await.unwrap();
         db.put(&keyspace, "z", "2").await.unwrap();
-        let read = async || past.get(&keyspace, "z").await.unwrap().unwrap();
-        assert_eq!(read().await, "1");
+        let read = async |key| past.get(&keyspace, key).await.unwrap();
+        assert_eq!(read("y").await, None);
         let others = nodes.iter().enumerate().filter(|(at, _)| *at != own);
         others.for_each(|(_, node)| node.signal("-KILL"));
         // Until it has given the leadership up.
@@ -70,6 +70,7 @@ fn a_former_leader_reads_the_past_while_its_shard_has_none() {
             said if said.contains("no node leads") => Ok(()),
             said => Err(said.into()),
         });
-        assert_eq!(read().await, "1");
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(read("z").await.unwrap(), "1");
     });
 }

@@ -112,10 +112,10 @@ async fn leases_that_are_due_together_end_on_a_full_disk() {
         writer.ask(Caller::Server, put(&format!("key {id}"), id)).await.unwrap();
     }
     disk.set_capacity_bytes(disk.allocated_bytes());
-    let value = vec![7; 100_000];
-    let fill =
-        || Ask::Put(PutRequest { key: "a".into(), value: value.clone(), ..Default::default() });
-    while writer.ask(Caller::Server, fill()).await.is_ok() {}
+    for bytes in [100_000, 1000, 1] {
+        let put = PutRequest { key: "a".into(), value: vec![7; bytes], ..Default::default() };
+        while writer.ask(Caller::Server, Ask::Put(put.clone())).await.is_ok() {}
+    }
     let ends = (1..=32).map(|id| writer.ask(Caller::Server, Ask::Revoke(id)));
     for ended in futures_util::future::join_all(ends).await {
         ended.unwrap();
