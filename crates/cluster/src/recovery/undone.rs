@@ -45,7 +45,7 @@ impl Plan {
         }
     }
 
-    /// Returns true if the newest log of a group ends with a split or merge that did not take place.
+    /// Returns true if the newest log of a group ends with a split or merge that never was.
     fn is_contradicted(&self, number: u64) -> bool {
         let Some((_, newest)) = self.newest_of(number) else { return false };
         let Some(step) = &newest.reshaping else { return false };

@@ -1,7 +1,7 @@
 //! Replicas are compared, and a node with a wrong one is taken out.
 
 use base::KeyspaceId;
-use cluster::{DAMAGED, Difference, FIRST_GROUP, Input, NodeOptions, Output, Request};
+use cluster::{DAMAGED, Difference, FIRST_GROUP, Input, NodeOptions, Output, Request, TIME};
 use raft::{ReplicaId, Ticks};
 use storage::Value;
 use transaction::record;
@@ -157,15 +157,19 @@ fn a_copy_that_is_made_after_a_difference_does_not_decide_it() {
     let (wrong, late) = (nodes.leader(), (nodes.leader() + 1) % 3);
     let key = KeyspaceId(1).encode(b"key 0200 is not there");
     nodes.add_row(wrong, &key);
-    nodes.deaf = vec![(late, FIRST_GROUP)];
+    nodes.deaf = vec![(late, FIRST_GROUP), (late, TIME)];
     nodes.run(EVERY / 4);
     assert_eq!(nodes.reported(), [(FIRST_GROUP, None)]);
     // As a snapshot would bring it.
     nodes.add_row(late, &key);
     nodes.deaf.clear();
+    nodes.run(5000);
+    // It knows nothing of the first report, and leads.
+    nodes.call(FIRST_GROUP, Request::Transfer(ReplicaId(late as u64 + 1)));
     nodes.run(2 * EVERY);
+    assert_eq!(nodes.leader(), late);
     assert_eq!(nodes.found.last().unwrap().wrong, [ReplicaId((wrong as u64 + 2) % 3 + 1)]);
-    assert_eq!((nodes.reported(), nodes.damaged()), (vec![(FIRST_GROUP, None)], vec![]));
+    assert_eq!(nodes.damaged(), []);
 }
 
 /// The node was taken out at the first comparison.
@@ -202,4 +206,20 @@ fn a_group_that_differs_does_not_hold_up_the_others() {
     }
     nodes.run(EVERY / 2);
     assert_eq!(Vec::from_iter(nodes.found.iter().map(|it| it.group)), [3, 3, 4, 4]);
+}
+
+#[test]
+fn an_answer_that_is_missing_once_only_puts_the_end_of_a_wrong_node_off() {
+    let mut nodes = Nodes::new(3);
+    let (wrong, late) = ((nodes.leader() + 1) % 3, (nodes.leader() + 2) % 3);
+    nodes.add_row(wrong, &KeyspaceId(1).encode(b"key 0200 is not there"));
+    while nodes.found.is_empty() {
+        nodes.run(EVERY / 1000);
+    }
+    nodes.deaf = vec![(late, FIRST_GROUP)];
+    nodes.run(EVERY / 10);
+    assert_eq!((&nodes.found[1].wrong[..], nodes.damaged()), (&[][..], vec![]));
+    nodes.deaf.clear();
+    nodes.run(EVERY);
+    assert_eq!(nodes.damaged(), [wrong]);
 }

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::{LogIndex, ReplicaId, Role, Term, Ticks};
+use raft::{Config, LogIndex, ReplicaId, Role, Term, Ticks};
 
 use super::DOUBT_SHARE;
 use super::messages::{encode_differs, encode_leave};
@@ -62,20 +62,33 @@ impl Node {
     }
 
     /// Reports a difference to the leader of the first group, with the node that has the wrong
-    /// replica, if that is known. The other voters get it, too: one of them leads next.
+    /// replica, if that is known. The other voters get it, too: one of them leads next. A
+    /// difference goes to all nodes, because each must know what was first said of it.
     pub(super) fn report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
         let Some(first) = self.replica(FIRST_GROUP) else { return };
-        let voters = first.config().voters.iter().copied();
-        for to in BTreeSet::from_iter(voters.chain(first.leader())) {
-            match to == self.options.id {
-                true => self.take_report(node, group, out),
-                false => out.push(Output::send(TIME, to, encode_differs(node, group))),
-            }
-        }
+        let Config { voters, learners, .. } = first.config();
+        let learners = learners.iter().filter(|_| group != DAMAGED);
+        let mut all =
+            BTreeSet::from_iter(voters.iter().chain(learners).copied().chain(first.leader()));
+        all.remove(&self.options.id);
+        self.take_report(node, group, out);
+        let node = node.filter(|_| !self.is_undecided(group));
+        out.extend(all.into_iter().map(|to| Output::send(TIME, to, encode_differs(node, group))));
+    }
+
+    /// Returns true if the replicas of a group differ, and it is unknown which one is right.
+    fn is_undecided(&self, group: u64) -> bool {
+        let kept = 2 * self.comparison.every;
+        let report = self.suspects.reports.get(&group);
+        report.is_some_and(|(node, at)| node.is_none() && at.after(kept) > self.now)
     }
 
     /// Ends this node for good, because one of its replicas is wrong.
     pub(super) fn leave(&mut self, group: u64) {
+        // The leader may have joined since the difference was found.
+        if self.is_undecided(group) {
+            return;
+        }
         self.is_damaged = true;
         let differs = || {
             format!(
@@ -134,12 +147,15 @@ impl Node {
         self.suspects.reports.retain(|_, (_, at)| at.after(2 * every) > now);
         let is_member =
             |it| self.replica(FIRST_GROUP).is_some_and(|first| first.config().contains(it));
-        let node = match self.suspects.reports.get(&group) {
-            Some((first, _)) if *first != node && first.is_none_or(is_member) => None,
+        let named = match self.suspects.reports.get(&group) {
+            // A report without a node, as when an answer is missing, contradicts none.
+            Some((first, _)) if first.is_none_or(is_member) => {
+                first.filter(|first| node.is_none_or(|node| node == *first))
+            }
             _ => node,
         };
-        self.suspects.reports.insert(group, (node, now));
-        if let Some(node) = node {
+        self.suspects.reports.insert(group, (named, now));
+        if let Some(node) = node.and(named) {
             self.suspect(node, group, out);
         }
     }
