@@ -260,20 +260,17 @@ impl Feed {
     async fn follow_over_gaps(&self, store: &Store) {
         // What was imported so far is in the head that is read next.
         let _ = self.import.notified().now_or_never();
-        let mut has_failed = false;
+        let mut has_waited = false;
         loop {
             let begun = self.begin_anew(store).await;
             self.is_awake.send_replace(true);
-            if let (false, Err(error)) = (has_failed, &begun) {
-                warn!(event = "etcd_feed_waits", %error, "etcd watches get their events later");
-            }
-            has_failed = begun.is_err();
+            has_waited &= begun.is_err();
             match begun {
                 Ok(watch) => tokio::select! {
                     () = self.follow_to_gap(store, watch) => {}
                     () = self.import.notified() => {}
                 },
-                Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+                Err(error) => wait_out(&error, &mut has_waited).await,
             }
         }
     }
@@ -285,14 +282,14 @@ impl Feed {
             let next = match watch.next_change().await {
                 Ok(changes) => loop {
                     match store.commit(changes.clone(), &mut ahead).await {
-                        Err(error) if !is_over(&error) => tokio::time::sleep(AGAIN_AFTER).await,
+                        Err(error) if !is_over(&error) => wait_out(&error, &mut has_waited).await,
                         done => break done,
                     }
                 },
                 Err(error) => Err(error),
             };
             let expected = *self.news.borrow() + 1;
-            let is_told = std::mem::replace(&mut has_waited, next.is_err());
+            has_waited &= next.is_err();
             match next {
                 // An older one is a row that another program has written again.
                 Ok(Some(commit)) if commit.events[0].row.mod_revision != expected => return,
@@ -302,12 +299,7 @@ impl Feed {
                     warn!(event = "etcd_feed_begins_anew", %error, "etcd watches catch up");
                     return tokio::time::sleep(AGAIN_AFTER).await;
                 }
-                Err(error) => {
-                    if !is_told {
-                        warn!(event = "etcd_feed_waits", %error, "etcd watches get their events later");
-                    }
-                    tokio::time::sleep(AGAIN_AFTER).await;
-                }
+                Err(error) => wait_out(&error, &mut has_waited).await,
             }
         }
     }
@@ -419,6 +411,14 @@ impl Feed {
         let from = ring.commits.partition_point(|(commit, _)| commit.last <= revision);
         Some(ring.commits.range(from..).take(count).map(|(commit, _)| commit.clone()).collect())
     }
+}
+
+/// Pauses after an error that passes. Logs the first of several in a row.
+async fn wait_out(error: &Error, has_waited: &mut bool) {
+    if !std::mem::replace(has_waited, true) {
+        warn!(event = "etcd_feed_waits", %error, "etcd watches get their events later");
+    }
+    tokio::time::sleep(AGAIN_AFTER).await;
 }
 
 /// Returns true if a watch does not go on after an error.

@@ -23,6 +23,8 @@ use crate::access::{Locked, Place};
 use crate::known::{Decided, Known, Wanted};
 use crate::line::{HasShards, Line};
 use crate::login::Caller;
+use crate::proto::etcdserverpb::RequestOp;
+use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::refusal::{self, failed};
 use crate::relay::{Peers, Relay, Rivals};
 use crate::store::{HEAD, Store};
@@ -330,8 +332,10 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
 /// Returns true if nothing was written, and the requests might succeed without one of them.
 fn may_be_of_one(error: &Error, jobs: &[Job]) -> bool {
     // A full disk takes a few deletes, and nothing beside them.
-    let deletes = |job: &Job| {
-        matches!(job.request.asked.ask, Ask::Delete(_) | Ask::Revoke(_) | Ask::Expire { .. })
+    let is_delete = |op: &RequestOp| matches!(op.request, Some(Op::RequestDeleteRange(_)));
+    let deletes = |job: &Job| match &job.request.asked.ask {
+        Ask::Txn(txn) => txn.success.iter().chain(&txn.failure).any(is_delete),
+        ask => matches!(ask, Ask::Delete(_) | Ask::Revoke(_) | Ask::Expire { .. }),
     };
     matches!(error, Error::TooLarge { .. } | Error::Invalid(_))
         || error.is_damage()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
@@ -199,7 +199,9 @@ impl Etcd<'_> {
 
     /// Returns the newest rows from a key on, and adapts the limit of rows to their length.
     async fn page(&self, from: &[u8], limit: &mut i64) -> Result<RangeResponse> {
+        let mut began;
         let page = loop {
+            began = Instant::now();
             let asked = RangeRequest { limit: *limit, ..keys_from(from.to_vec()) };
             if *limit == 1 {
                 break self.range(asked).await?;
@@ -211,7 +213,7 @@ impl Etcd<'_> {
             }
         };
         let bytes: usize = page.kvs.iter().map(|row| row.key.len() + row.value.len()).sum();
-        *limit = (*limit * ANSWER_BYTES / (bytes as i64).max(1)).clamp(1, ROWS_MAX);
+        *limit = next_limit(*limit, bytes, began.elapsed());
         Ok(page)
     }
 
@@ -265,6 +267,13 @@ impl Etcd<'_> {
         }
         Ok(leases)
     }
+}
+
+/// Returns the limit of rows for the next page, after one of so many bytes that took so long.
+fn next_limit(limit: i64, bytes: usize, took: Duration) -> i64 {
+    let by_bytes = limit * ANSWER_BYTES / (bytes as i64).max(1);
+    let by_time = limit as f64 * (ANSWER_TIME / 6).div_duration_f64(took);
+    by_bytes.min(by_time as i64).clamp(1, ROWS_MAX)
 }
 
 /// Returns the first cause of an error, with what to do about it, or else with `advice`.
@@ -487,4 +496,15 @@ async fn changes_between(
     }
     let changes = Changes::after(etcd, after).await?.until(to).await?;
     Ok(if etcd.keeps(after).await? { changes } else { None })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_grow_only_as_far_as_the_link_brings_them_in_time() {
+        let next = |ms| next_limit(100, 256 << 10, Duration::from_millis(ms));
+        assert_eq!([0, 100, 5000, 20_000].map(next), [1600, 1600, 200, 50]);
+    }
 }

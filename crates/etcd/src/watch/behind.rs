@@ -53,14 +53,18 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
     let _place = out.catching_up.acquire().await.ok()?;
     let (mut refusals, mut damaged_at) = (0, OnceLock::new());
     while !out.sender.is_closed() {
+        let from = watcher.next;
         let replayed = match replay(api, out, &mut watcher, &mut ahead).await {
             Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
             replayed => replayed,
         };
+        if watcher.next > from {
+            damaged_at = OnceLock::new();
+        }
         match replayed {
             Ok(Replayed::All) => return Some(Ok(watcher)),
             // It goes on behind what was sent.
-            Ok(Replayed::Part) => damaged_at = OnceLock::new(),
+            Ok(Replayed::Part) => {}
             Ok(Replayed::ClientGone) => return None,
             Ok(Replayed::Compacted) | Err(Error::TooOld { .. }) => {
                 return Some(Err((watcher.id, watcher.next)));
