@@ -175,12 +175,17 @@ impl Node {
             let rank = |it: &&MemberStatus| {
                 (status.broken_links.between(it.node, &stay), it.behind, it.silent_ms)
             };
-            let (full, spares): (Vec<_>, Vec<_>) = spares.partition(|it| it.is_full);
+            let (full, spares): (Vec<_>, Vec<_>) =
+                spares.partition(|it| it.is_full || it.is_stalled());
             let Some(spare) = spares.into_iter().min_by_key(rank) else {
-                if let Some(MemberStatus { node: full, .. }) = full.first() {
+                if let Some(MemberStatus { node: spare, is_full, .. }) = full.first() {
+                    let what = match is_full {
+                        true => "is full: give it space first",
+                        false => "hangs: mend that first, or add a node",
+                    };
                     return Err(format!(
-                        "node {full} would have to vote in place of node {node}, and its disk is \
-                         full: give it space first"
+                        "node {spare} would have to vote in place of node {node}, and its disk \
+                         {what}"
                     ));
                 }
                 // Then a shard may have no majority without this node.
@@ -319,11 +324,12 @@ fn answers(status: &Status, node: NodeId) -> bool {
     status.members.iter().any(|member| member.node == node && member.answers())
 }
 
-/// Returns true if a node can keep shards going when another one leaves. A full one cannot, but it
-/// counts if that one is away or full itself: to take that out makes nothing worse.
+/// Returns true if a node can keep shards going when another one leaves. One whose disk is full
+/// or hangs cannot, but counts if that one is no better: to take that out makes nothing worse.
 pub(crate) fn stands_in(status: &Status, node: NodeId, leaving: NodeId) -> bool {
-    let is_full = |node| status.members.iter().any(|it| it.node == node && it.is_full);
-    let takes_commits = |node| answers(status, node) && !is_full(node);
+    let is_held_up =
+        |node| status.members.iter().any(|it| it.node == node && (it.is_full || it.is_stalled()));
+    let takes_commits = |node| answers(status, node) && !is_held_up(node);
     answers(status, node) && (takes_commits(node) || !takes_commits(leaving))
 }
 

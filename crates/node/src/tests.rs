@@ -442,21 +442,40 @@ fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
 #[test]
 fn a_voter_stays_while_another_one_answers_and_takes_no_commits() {
     led_by_the_first(|_, nodes| {
-        let may_leave = |full: usize, leaving: usize| {
+        let may_leave = |full: usize, leaving: usize, hangs: bool| {
             let mut status = nodes[0].status();
             for member in &mut status.members {
                 (member.has_answered, member.silent_ms, member.failure) = (true, 0, None);
-                (member.slow_disk_ms, member.gets_snapshot) = (None, false);
-                member.is_full = member.node == nodes[full].id();
+                member.gets_snapshot = false;
+                let is_it = member.node == nodes[full].id();
+                member.is_full = is_it && !hangs;
+                member.slow_disk_ms = (is_it && hangs).then_some(placement::STALLED_MS);
             }
             status.broken_links = placement::BrokenLinks::default();
             let counts = crate::leaving::stands_in(&status, nodes[full].id(), nodes[leaving].id());
             assert_eq!(counts, full == leaving, "for the other shards");
             crate::leaving::without(&status, nodes[leaving].id())
         };
-        assert!(may_leave(2, 1).unwrap_err().contains("takes no commits"));
-        may_leave(2, 2).unwrap();
+        for hangs in [false, true] {
+            assert!(may_leave(2, 1, hangs).unwrap_err().contains("takes no commits"));
+            may_leave(2, 2, hangs).unwrap();
+        }
     });
+}
+
+/// It counted as one that had never joined, and was removed.
+#[test]
+fn a_stopped_node_without_a_vote_stays_when_another_member_gets_its_address() {
+    let beds = [Bed::new(), Bed::new(), Bed::new()];
+    let nodes = three(&beds);
+    let (stopped, mover) = (Bed::new(), Bed::new());
+    let [away, moved] = [&stopped, &mover].map(|bed| bed.join(&beds[0]).node);
+    let _moved = Bed { disk: mover.disk, ..stopped }.start();
+    let has_lost_it =
+        || nodes[0].address_of(away).is_none() && nodes[0].address_of(moved).is_some();
+    until(&nodes[0], |_| has_lost_it());
+    SystemClock.pause(Duration::from_secs(2));
+    assert!(nodes[0].status().members.iter().any(|it| it.node == away));
 }
 
 #[test]

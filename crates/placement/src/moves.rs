@@ -238,7 +238,9 @@ impl Placement {
         let others = node.replicas().filter(|(group, _)| *group != FIRST_GROUP);
         for (group, replica) in others.filter(|(_, replica)| replica.is_ready()) {
             let config = replica.raft().current_config().1;
-            if config.is_joint() || first.is_joint() {
+            // This node's copy of the first group may be behind, and lack nodes that have joined.
+            let is_ahead = config.voters.iter().any(|id| node_of(*id) > first.highest_id);
+            if config.is_joint() || first.is_joint() || is_ahead {
                 continue;
             }
             let next = if is_everywhere {

@@ -276,9 +276,14 @@ impl Layout {
         let is_sound = |node: &NodeId| self.nodes.get(node).is_some_and(|it| !it.is_damaged);
         let (hanging, unfit): (Vec<_>, Vec<_>) =
             unfit.into_iter().partition(|node| self.hangs(*node) && is_sound(node));
+        let lacks =
+            |node: &NodeId| self.shards.get(&group).is_some_and(|it| it.missing.contains(node));
+        let (behind, fit): (Vec<_>, Vec<_>) = fit.into_iter().partition(lacks);
         let mut nodes = self.spread(group, Vec::new(), fit);
-        // Last, or fewer copies could be mostly on nodes that are damaged, full or lost.
-        for others in [hanging, unfit, silent].into_iter().filter(|others| !others.is_empty()) {
+        // Last, or fewer copies could be mostly on nodes that are behind, damaged, full or lost.
+        for others in
+            [behind, hanging, unfit, silent].into_iter().filter(|others| !others.is_empty())
+        {
             nodes = self.spread(group, nodes, others);
         }
         let mut is_stuck = None;
@@ -469,6 +474,12 @@ impl Layout {
         match plan.why {
             Reason::Order => false,
             Reason::Load | Reason::Zone if self.hangs(awaited) => true,
+            // The plan would keep that node from giving shards away.
+            Reason::Load | Reason::Zone | Reason::Processors | Reason::Room
+                if self.room(awaited) == Room::Full =>
+            {
+                true
+            }
             _ if self.hangs(awaited) => free.any(|(_, it)| it.room != Room::Full),
             _ => free.any(|(node, _)| self.is_fuller(awaited, *node)),
         }

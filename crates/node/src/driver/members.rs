@@ -202,8 +202,10 @@ impl Driver {
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let members = config.members().into_iter().map(|id| NodeId(id.0));
         // Its leader crashed before it had saved the address, and so before it answered.
-        let never_joined =
-            |node: NodeId| addresses.of(node).is_none() && !config.is_voter(ReplicaId(node.0));
+        // One that has only lost its address to another member has an empty one.
+        let never_joined = |node: NodeId| {
+            !config.is_voter(ReplicaId(node.0)) && addresses.with_empty().all(|(it, _)| it != node)
+        };
         self.taken
             .set(members.filter(|node| addresses.is_taken(*node) || never_joined(*node)), now);
         let members = config.members().into_iter().map(|id| NodeId(id.0));

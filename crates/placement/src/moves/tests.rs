@@ -74,6 +74,29 @@ fn a_plan_is_void_once_it_waits_for_a_full_node_while_another_has_room() {
     assert!(!is_move_kept(Reason::Room, another_can));
 }
 
+/// With no fifth node it was kept for good, and the full one gave no shard away.
+#[test]
+fn a_plan_for_the_balance_is_void_once_its_target_is_full() {
+    let is_full: fn(&mut Layout) = |it| {
+        it.nodes.remove(&NodeId(5));
+        node(it, 4).room = Room::Full;
+    };
+    assert!(!is_move_kept(Reason::Load, is_full) && is_move_kept(Reason::Missing, is_full));
+}
+
+/// Commits waited for the snapshot of one that was kept.
+#[test]
+fn a_shard_that_drops_copies_keeps_those_that_have_its_data() {
+    let (mut layout, voters) = (five_nodes(|_| ()).layout, Vec::from_iter((1..=5).map(NodeId)));
+    for group in 3..20 {
+        let placed =
+            Placed { voters: voters.clone(), missing: voters[3..].to_vec(), ..Placed::default() };
+        layout.shards.insert(group, placed);
+        let crate::plan::Next::Go(plan) = layout.next(group, &voters, &[]) else { panic!() };
+        assert_eq!(plan.nodes, voters[..3]);
+    }
+}
+
 /// It kept its nodes from other moves, so a shard that had lost a copy got no new one.
 #[test]
 fn a_plan_is_void_once_it_waits_for_a_disk_that_hangs() {
