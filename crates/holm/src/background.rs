@@ -225,6 +225,7 @@ fn spawn(
         while signal.wait(every) {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(&db, &signal))) {
                 db.shard.engine().fail_log(&format!("the thread {name} has panicked"));
+                db.shard.end();
                 resume_unwind(panic);
             }
         }
@@ -267,9 +268,11 @@ mod tests {
         let db = Options::new().open_in(environment, "db").unwrap();
         let (rows, signal) = (db.keyspace("rows").unwrap(), Arc::<Signal>::default());
         db.put(&rows, "k", "1").unwrap();
+        let mut watch = db.watch(&rows, .., crate::WatchFrom::Now).unwrap();
         signal.work();
         let thread = spawn("holm-flush", &signal, db.inner(), None, |_, _| panic!("a mistake"));
         assert!(thread.unwrap().join().is_err());
+        assert!(watch.try_next().is_err(), "it would wait for ever");
         let refused = db.put(&rows, "k", "2").unwrap_err().to_string();
         assert!(refused.contains("the thread holm-flush has panicked"), "{refused}");
         assert_eq!(db.get(&rows, "k").unwrap().unwrap(), "1");

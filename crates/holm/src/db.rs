@@ -500,6 +500,10 @@ impl Db {
                 Compacted::Something => {}
                 // It waits for the background, or for a snapshot that a node installs.
                 Compacted::Stopped if !self.inner.is_stopping.load(Ordering::Relaxed) => {
+                    // A thread that has panicked never ends its compaction.
+                    if let Some(cause) = self.inner.shard.engine().log_failure() {
+                        return Err(storage::Error::LogFailed { cause }.into());
+                    }
                     self.inner.environment.clock.pause(COMPACT_POLL);
                 }
                 Compacted::Stopped | Compacted::Nothing => return Ok(()),

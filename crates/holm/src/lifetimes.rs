@@ -112,17 +112,21 @@ pub(crate) struct Lifetimes {
     /// The offset of the clock by which lifetimes end, and the largest value of
     /// [`Now::ahead_ms`] with it.
     ahead: Mutex<(i64, u64)>,
-    /// Held while keys are deleted.
-    ending: Mutex<Left>,
+    /// Held during a round of deletions. It is fair, or reads would wait for all rounds.
+    ending: parking_lot::Mutex<Left>,
+    /// The number of rounds that have begun.
+    rounds: AtomicU64,
+    /// The timestamp of the last deletion. Until that is visible, a round would find the same keys.
+    deleted_at: AtomicU64,
     /// Wakes the background thread.
     pub(crate) signal: Arc<Signal>,
 }
 
 impl Default for Lifetimes {
     fn default() -> Lifetimes {
-        let (ahead, ending, signal) = Default::default();
+        let (ahead, ending, rounds, deleted_at, signal) = Default::default();
         let [next_ms, ending_ms] = [u64::MAX; 2].map(AtomicU64::new);
-        Lifetimes { next_ms, ending_ms, ahead, ending, signal }
+        Lifetimes { next_ms, ending_ms, ahead, ending, rounds, deleted_at, signal }
     }
 }
 
@@ -330,7 +334,10 @@ impl Inner {
 
     #[cold]
     fn end_due(&self) {
-        if self.clock.hold_ms() >= self.lifetimes.due_ms() && self.end_some().is_some() {
+        if self.clock.hold_ms() < self.lifetimes.due_ms() {
+            return;
+        }
+        if self.end_some_since(Some(self.lifetimes.rounds.load(Ordering::SeqCst))).is_some() {
             // The background thread does not know the new `next_ms`, and could sleep past it.
             self.lifetimes.signal.work();
         }
@@ -339,9 +346,19 @@ impl Inner {
     /// Deletes keys whose time is over, a limited number. Returns how long to wait for the next;
     /// `None` if no key has a lifetime.
     pub(crate) fn end_some(&self) -> Option<Duration> {
+        self.end_some_since(None)
+    }
+
+    /// The same, unless another thread has done so since there were so many `rounds`. So reads that
+    /// wait together share one.
+    fn end_some_since(&self, rounds: Option<u64>) -> Option<Duration> {
         let is_mine = !self.options.is_read_only && !self.is_part;
         let rows = self.lifetimes_if_any().filter(|_| is_mine)?;
-        let mut left = self.lifetimes.ending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.lifetimes.ending.lock();
+        if rounds.is_some_and(|rounds| rounds < self.lifetimes.rounds.load(Ordering::SeqCst)) {
+            return None;
+        }
+        self.lifetimes.rounds.fetch_add(1, Ordering::SeqCst);
         self.lifetimes.ending_ms.store(self.lifetimes.due_ms(), Ordering::Release);
         // A lifetime that is noted from here on is not lost. An earlier one is visible below, or
         // its commit is in flight.
@@ -368,6 +385,9 @@ impl Inner {
 
     /// Deletes the next due keys. Returns false if some of those are left, and when to go on.
     fn end_next(&self, rows: &Keyspace, now_ms: u64, left: &mut Left) -> Result<(bool, u64)> {
+        if self.shard.visible().raw() < self.lifetimes.deleted_at.load(Ordering::Relaxed) {
+            return Ok((false, now_ms + 1));
+        }
         left.damaged.retain(|_, again_ms| *again_ms > now_ms);
         let mut by_time = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
         let skip = left.skip.take().filter(|skip| skip.ends_ms > now_ms);
@@ -465,8 +485,9 @@ impl Inner {
             }
             txn.delete(due)?;
         }
-        let (ordered, _) = self.try_order(txn)?;
-        Ok(matches!(ordered, Ordered::Pending(_)))
+        let (Ordered::Pending(commit), _) = self.try_order(txn)? else { return Ok(false) };
+        self.lifetimes.deleted_at.store(commit.ts().raw(), Ordering::Relaxed);
+        Ok(true)
     }
 }
 

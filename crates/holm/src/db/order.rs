@@ -47,7 +47,7 @@ impl Inner {
             let _ = self.shard.engine().flush_if_stopped(self.shard.visible());
             self.wake_compaction(0);
         }
-        let commit = |txn: transaction::Transaction| txn.commit_pending(self.stamp_ms());
+        let commit = |txn: transaction::Transaction| txn.commit_pending_by(|| self.stamp_ms());
         let (pending, pause) = self.order_by(txn, commit, |pending| Some(pending))?;
         if !pause.is_zero() {
             self.environment.clock.pause(pause);

@@ -400,3 +400,38 @@ fn many_locked_keys_are_not_searched_for_each_other_one() {
     drop(txn);
     blocks_after(100, "a0");
 }
+
+/// Each read tried two thousand times to delete them again, and conflicted with the first deletion.
+#[test]
+fn keys_are_deleted_once_while_that_waits_behind_another_commit() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    (0..1100).for_each(|n| put(&db, &keys, &n.to_string(), SECOND));
+    let mut txn = db.begin();
+    txn.put(&keys, "slow", "1").unwrap();
+    let slow = txn.commit_pending().unwrap();
+    world.clock.advance(1000);
+    (0..3).for_each(|_| assert_eq!(db.snapshot().scan(&keys, ..).count(), 1100));
+    assert_eq!(db.stats().transactions.conflicts, 0);
+    slow.wait().unwrap();
+    world.clock.advance(1);
+    assert_eq!(db.snapshot().scan(&keys, ..).count(), 1);
+}
+
+/// It had the time from before the wait, so a read by age found it where it had not been.
+#[test]
+fn a_commit_that_has_waited_for_a_lock_has_the_time_after_that() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    let mut holder = db.begin();
+    holder.get_for_update(&keys, "k").unwrap();
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| db.put(&keys, "k", "1").unwrap());
+        while db.waiting_for_locks().is_empty() {
+            std::thread::yield_now();
+        }
+        world.clock.advance(60_000);
+        drop(holder);
+        assert_eq!(waiter.join().unwrap().wall_ms(), world.clock.wall_ms());
+    });
+}

@@ -348,6 +348,10 @@ impl Wal {
         while !queue.has_room_for(bytes + NEXT_RECORD_BYTES) {
             // Wait for the segment that is being prepared, rather than create it twice.
             if queue.preparing {
+                // The thread that prepares it may have panicked.
+                if let Some(cause) = queue.failed.clone() {
+                    return Err(Error::LogFailed { cause });
+                }
                 queue.awaits_segment = true;
                 queue = wait(&self.preparation, queue);
             } else {
@@ -561,6 +565,7 @@ impl Wal {
         let mut queue = lock(&self.queue);
         queue.failed.get_or_insert_with(|| cause.to_string());
         wake_all(queue);
+        self.preparation.notify_all();
     }
 
     /// Returns the error that made the log fail, if any.

@@ -260,8 +260,8 @@ impl Sequencer {
         };
         let shown = order.commits.range(before..order.shown).map(|listed| &listed.commit);
         let to_tell: Vec<Arc<Commit>> = shown.clone().filter(wants_more).cloned().collect();
-        // In commit order, and before any waiter is woken, so that a watch never lags behind an
-        // acknowledgement.
+        // In commit order, and before any waiter is woken. A thread that has not had to wait may
+        // return from its commit a moment earlier.
         let visible = self.visible();
         if !order.watches.is_empty() {
             let push = |watch: &WatchQueue| {

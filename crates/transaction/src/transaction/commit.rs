@@ -75,11 +75,19 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::commit`], except for later failures of the log.
-    pub fn commit_pending(mut self, wall_ms: u64) -> Result<PendingCommit> {
+    pub fn commit_pending(self, wall_ms: u64) -> Result<PendingCommit> {
+        self.commit_pending_by(|| wall_ms)
+    }
+
+    /// The same with a clock, which is read after each wait for locks or for other commits.
+    ///
+    /// # Errors
+    /// As [`Transaction::commit_pending`].
+    pub fn commit_pending_by(mut self, wall_ms: impl Fn() -> u64) -> Result<PendingCommit> {
         self.check_open()?;
         loop {
             self.wait_for_locks()?;
-            match self.put_in_order(wall_ms, Lost::AtOnce)? {
+            match self.put_in_order(wall_ms(), Lost::AtOnce)? {
                 Ordered::Pending(pending) => return Ok(pending),
                 Ordered::Blocked(blocked) => self = *blocked,
             }
@@ -132,9 +140,12 @@ impl Transaction {
         }
         // The conflict check finds attempts with this id that committed after this one began to
         // read. Earlier ones are found here.
+        let _keeps_record;
         if let Some(id) = self.options.id
             && id.start < read_ts
         {
+            // That of an attempt which is about to be visible must not expire before the check.
+            _keeps_record = self.shard.pin_at(id.start.min(self.shard.visible()))?;
             match self.shard.record(&id, self.options.anchor.as_deref())? {
                 Some(ended) => return self.ended_before(ended).map(Ordered::Pending),
                 None => self.shard.check_is_no_repetition(&id, read_ts)?,
