@@ -113,7 +113,7 @@ pub(crate) struct Lifetimes {
     /// [`Now::ahead_ms`] with it.
     ahead: Mutex<(i64, u64)>,
     /// Held during a round of deletions. It is fair, or reads would wait for all rounds.
-    ending: parking_lot::Mutex<Left>,
+    ending: parking_lot::FairMutex<Left>,
     /// The number of rounds that have begun.
     rounds: AtomicU64,
     /// The timestamp of the last deletion. Until that is visible, a round would find the same keys.
@@ -386,7 +386,9 @@ impl Inner {
     /// Deletes the next due keys. Returns false if some of those are left, and when to go on.
     fn end_next(&self, rows: &Keyspace, now_ms: u64, left: &mut Left) -> Result<(bool, u64)> {
         if self.shard.visible().raw() < self.lifetimes.deleted_at.load(Ordering::Relaxed) {
-            return Ok((false, now_ms + 1));
+            let is_stuck =
+                self.shard.log().failure().is_some() || self.shard.engine().log_waits_for_space();
+            return Ok((false, now_ms + if is_stuck { AGAIN.as_millis() as u64 } else { 1 }));
         }
         left.damaged.retain(|_, again_ms| *again_ms > now_ms);
         let mut by_time = rows.id.range(&KeyRange::prefix(&[BY_TIME]));

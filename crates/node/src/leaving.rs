@@ -327,10 +327,13 @@ fn answers(status: &Status, node: NodeId) -> bool {
 /// Returns true if a node can keep shards going when another one leaves. One whose disk is full
 /// or hangs cannot, but counts if that one is no better: to take that out makes nothing worse.
 pub(crate) fn stands_in(status: &Status, node: NodeId, leaving: NodeId) -> bool {
-    let is_held_up =
-        |node| status.members.iter().any(|it| it.node == node && (it.is_full || it.is_stalled()));
-    let takes_commits = |node| answers(status, node) && !is_held_up(node);
-    answers(status, node) && (takes_commits(node) || !takes_commits(leaving))
+    // A disk that seems to hang may only be behind with its flushes, so a full one is worse.
+    let trouble = |node| match status.members.iter().find(|it| it.node == node && it.answers()) {
+        None => 3,
+        Some(member) if member.is_full => 2,
+        Some(member) => u8::from(member.is_stalled()),
+    };
+    answers(status, node) && trouble(node) <= trouble(leaving)
 }
 
 /// Returns true if a node is no member, or there is no connection to it and that `is_enough`.

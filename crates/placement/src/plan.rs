@@ -276,8 +276,9 @@ impl Layout {
         let is_sound = |node: &NodeId| self.nodes.get(node).is_some_and(|it| !it.is_damaged);
         let (hanging, unfit): (Vec<_>, Vec<_>) =
             unfit.into_iter().partition(|node| self.hangs(*node) && is_sound(node));
-        let lacks =
-            |node: &NodeId| self.shards.get(&group).is_some_and(|it| it.missing.contains(node));
+        // Only among spare copies: otherwise a voter that lags for a moment would lose its place.
+        let shard = self.shards.get(&group).filter(|_| voters.len() > self.copies);
+        let lacks = |node: &NodeId| shard.is_some_and(|it| it.missing.contains(node));
         let (behind, fit): (Vec<_>, Vec<_>) = fit.into_iter().partition(lacks);
         let mut nodes = self.spread(group, Vec::new(), fit);
         // Last, or fewer copies could be mostly on nodes that are behind, damaged, full or lost.
@@ -475,11 +476,7 @@ impl Layout {
             Reason::Order => false,
             Reason::Load | Reason::Zone if self.hangs(awaited) => true,
             // The plan would keep that node from giving shards away.
-            Reason::Load | Reason::Zone | Reason::Processors | Reason::Room
-                if self.room(awaited) == Room::Full =>
-            {
-                true
-            }
+            Reason::Load | Reason::Zone if self.room(awaited) == Room::Full => true,
             _ if self.hangs(awaited) => free.any(|(_, it)| it.room != Room::Full),
             _ => free.any(|(node, _)| self.is_fuller(awaited, *node)),
         }

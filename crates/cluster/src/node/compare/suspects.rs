@@ -71,9 +71,10 @@ impl Node {
         let mut all =
             BTreeSet::from_iter(voters.iter().chain(learners).copied().chain(first.leader()));
         all.remove(&self.options.id);
+        // Before it is taken here, so that a verdict against the first one reaches the others.
+        let bytes = encode_differs(node.filter(|_| !self.is_undecided(group)), group);
+        out.extend(all.into_iter().map(|to| Output::send(TIME, to, bytes.clone())));
         self.take_report(node, group, out);
-        let node = node.filter(|_| !self.is_undecided(group));
-        out.extend(all.into_iter().map(|to| Output::send(TIME, to, encode_differs(node, group))));
     }
 
     /// Returns true if the replicas of a group differ, and it is unknown which one is right.

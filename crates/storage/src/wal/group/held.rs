@@ -75,6 +75,10 @@ impl Wal {
         mut queue: MutexGuard<'q, Queue>,
     ) -> MutexGuard<'q, Queue> {
         while queue.preparing && !queue.unwritten.held.is_empty() {
+            // The thread that prepares it may have panicked.
+            if queue.failed.is_some() {
+                return queue;
+            }
             queue = wait(&self.preparation, queue);
         }
         if queue.unwritten.held.is_empty() {
