@@ -112,8 +112,8 @@ impl Backups {
         let (mut copy_attempts, mut in_doubt) = (0, None);
         loop {
             let run = async {
-                // It gets on only beside a log, and keeps its moment while it waits. So it ends
-                // here unless the log goes on at once, and is continued later from its note.
+                // The full backup runs only beside a log, and keeps the past while it waits. So it
+                // is dropped unless the log goes on at once. A later one continues from its note.
                 let mut paused = full.take();
                 backups.settle(db, &mut in_doubt, options.kept_for).await?;
                 let stop = &mut stop;

@@ -516,7 +516,7 @@ impl Watchers {
         if next < head.first_event() {
             return self.cancelled(id, 0, head.first_event()).await;
         }
-        // They would be dropped when they are reached, because this watch begins later.
+        // A question for progress is dropped if a watch begins after its revision, as this one may.
         self.questions.iter_mut().for_each(|revision| *revision = head.revision.max(*revision));
         let filters: Vec<FilterType> = request.filters().collect();
         let watcher = Watcher {

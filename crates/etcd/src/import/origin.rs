@@ -1,5 +1,5 @@
 //! What an import stores about a running etcd, so that the next one can tell whether that has gone
-//! on, or was restored from an earlier snapshot. Its id follows from its settings, so may stay.
+//! on, or was restored from an earlier snapshot. Its id may be the same either way.
 //!
 //! ```text
 //!   revisions   … ──── the last put of a key that is still there ──── the import

@@ -255,7 +255,7 @@ impl Service {
     /// Reserves memory for a large message that is held while its call waits.
     fn hold(&self, bytes: usize) -> Result<Option<Permit>> {
         let is_large = bytes > self.host.limits.small_message_bytes;
-        // One from this process has no limit, and would be told in vain to come again.
+        // A request from this process can exceed the whole limit, and would be `Busy` for ever.
         let bytes = bytes.min(2 * holm::limits::TRANSACTION_BYTES_MAX);
         is_large.then(|| self.host.semaphores.request_bytes.enter(bytes)).transpose()
     }

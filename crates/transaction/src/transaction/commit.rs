@@ -144,7 +144,7 @@ impl Transaction {
         if let Some(id) = self.options.id
             && id.start < read_ts
         {
-            // That of an attempt which is about to be visible must not expire before the check.
+            // The record of an attempt that is not visible yet must not expire before the check.
             _keeps_record = self.shard.pin_at(id.start.min(self.shard.visible()))?;
             match self.shard.record(&id, self.options.anchor.as_deref())? {
                 Some(ended) => return self.ended_before(ended).map(Ordered::Pending),
