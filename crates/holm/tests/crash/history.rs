@@ -106,7 +106,12 @@ impl History {
 
     /// Records the oldest readable timestamp, because older versions may have been removed.
     pub(crate) fn note_floor(&mut self, db: &Db) {
-        self.floor = self.floor.max(db.stats().engine.oldest_readable);
+        self.raise_floor(db.stats().engine.oldest_readable);
+    }
+
+    /// Allows the database to give up what is older than a timestamp.
+    pub(crate) fn raise_floor(&mut self, floor: Timestamp) {
+        self.floor = self.floor.max(floor);
     }
 
     /// Removes everything after the first `len` transactions, which a crash took back. The others

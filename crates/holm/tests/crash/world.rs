@@ -10,7 +10,7 @@ use bytes::Bytes;
 use env::{Clock, Disk, ManualClock, SimDisk};
 use holm::{
     CompactionOptions, Db, Durability, Environment, Error, Options, PendingCommit, Snapshot,
-    StorageError, TableOptions,
+    StorageError, TableOptions, Timestamp,
 };
 
 use crate::history::{History, Write, catalogue_entry, contents_of, difference, rows_of};
@@ -18,6 +18,9 @@ use crate::workload::{Put, Step};
 
 /// The directory of the database.
 pub(crate) const PATH: &str = "db";
+
+/// The retention of [`tiny`].
+const RETENTION_MS: u64 = 60;
 
 /// Options under which everything happens all the time: segments and memtables of a few records,
 /// tables of a few blocks, levels of a few tables, caches of a few rows and blocks, a retention of
@@ -37,7 +40,7 @@ pub(crate) fn tiny() -> Options {
             value_file_bytes: 3 << 10,
             ..TableOptions::default()
         })
-        .retention(Duration::from_millis(60))
+        .retention(Duration::from_millis(RETENTION_MS))
         .buffered(Duration::from_millis(1), 6 << 10)
 }
 
@@ -261,6 +264,9 @@ impl World {
         self.held.clear();
         let Some(db) = self.db.take() else { return Ok(()) };
         self.history.note_floor(&db);
+        // A closing that compacts gives up what is past the retention, and cannot be asked then.
+        let retained = Timestamp::from_parts(self.clock.wall_ms() - RETENTION_MS, 0);
+        self.history.raise_floor(retained);
         self.tally.add(&db);
         if is_clean {
             db.close()?;
