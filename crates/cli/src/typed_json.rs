@@ -9,12 +9,7 @@ use typed::{Element, Reader, value};
 
 /// Returns a key as JSON: `[7,"tea"]`; `None` if it is not an encoded key. Bytes are text in
 /// hexadecimal digits.
-pub(crate) fn key_json(key: &[u8], is_typed_row: bool) -> Option<String> {
-    // Text of the right length also reads as a UUID or a float: the row's value tells which it is.
-    let is_text = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
-    if is_text && !is_typed_row {
-        return None;
-    }
+pub(crate) fn key_json(key: &[u8]) -> Option<String> {
     let mut reader = Reader::new(key);
     let mut elements = Vec::new();
     while !reader.is_empty() {
@@ -152,18 +147,14 @@ mod tests {
     #[test]
     fn rows_are_readable_without_their_types() {
         let key = typed::encode(&(7u8, "a \"b\"\n", -1i32, None::<u8>, &b"\x01\xff"[..], true));
-        assert_eq!(key_json(&key, false).unwrap(), r#"[7,"a \"b\"\u000a",-1,null,"0x01ff",true]"#);
+        assert_eq!(key_json(&key).unwrap(), r#"[7,"a \"b\"\u000a",-1,null,"0x01ff",true]"#);
         let value = value::encode(&(1u8, BTreeMap::from([(2, 2.5), (3, f64::NAN)]))).unwrap();
         assert_eq!(value_json(&value).unwrap(), r#"[1,{"2":2.5,"3":"NaN"}]"#);
         let value = value::encode(&BTreeMap::from([((1, "a"), Some(()))])).unwrap();
         assert_eq!(value_json(&value).unwrap(), r#"{"[1,\"a\"]":null}"#);
         let floats = typed::encode(&(0.1f32, 1.0f64, 1e300, f64::NEG_INFINITY));
-        assert_eq!(key_json(&floats, false).unwrap(), r#"[0.1,1.0,1e300,"-inf"]"#);
-        assert_eq!(
-            (key_json(b"00:1a:2b:3c:4d:5e", false), key_json(b"!urgently", false)),
-            (None, None)
-        );
-        assert_eq!((key_json(b"plain", false), value_json(b"plain")), (None, None));
+        assert_eq!(key_json(&floats).unwrap(), r#"[0.1,1.0,1e300,"-inf"]"#);
+        assert_eq!((key_json(b"plain"), value_json(b"plain")), (None, None));
     }
 
     #[test]
@@ -181,7 +172,7 @@ mod tests {
 
         #[test]
         fn no_bytes_make_reading_panic(bytes: Vec<u8>) {
-            let _ = (key_json(&bytes, false), value_json(&[&value::TAG[..], &bytes].concat()));
+            let _ = (key_json(&bytes), value_json(&[&value::TAG[..], &bytes].concat()));
         }
     }
 }

@@ -201,6 +201,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             note = earlier.continued(&note, &file)?;
             source.pass_over(note.place)?;
         }
+    } else if args.continues {
+        say("no interrupted import of this file into this keyspace is known: it begins anew");
     }
     let already = note.records;
     let is_new = already == 0 && note.place.offset == 0 && !args.batches;
@@ -213,7 +215,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             };
             note.header = Some(header.clone());
             note.place = source.place();
-            Records::Csv(Delimited::new(&source, header, &shape)?)
+            Records::Csv(Delimited::new(&source, header, &shape, already == 0)?)
         }
     };
     // An input that is refused at once leaves no new keyspace behind.

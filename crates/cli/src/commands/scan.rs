@@ -109,6 +109,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 /// the object, and in text form outside of it.
 fn typed_row(row: &Row, keys_only: bool, is_json: bool) -> String {
     let (key, value) = (row.key(), (!keys_only).then_some(row.value()));
+    // Many other keys also read as numbers or UUIDs.
     let is_typed = row.value().starts_with(&typed::value::TAG);
     let shown = |json: Option<String>, name: &str, bytes: &[u8]| {
         if !is_json {
@@ -121,7 +122,7 @@ fn typed_row(row: &Row, keys_only: bool, is_json: bool) -> String {
         }
         field
     };
-    let mut fields = vec![shown(key_json(key, is_typed), "key", key)];
+    let mut fields = vec![shown(is_typed.then(|| key_json(key)).flatten(), "key", key)];
     fields.extend(value.map(|value| shown(value_json(value), "value", value)));
     if is_json { format!("{{{}}}", fields.join(",")) } else { fields.join("\t") }
 }

@@ -114,6 +114,16 @@ pub(crate) struct NotUtf8 {
     pub(crate) is_whole: bool,
 }
 
+/// Returns true if a text has more non-ASCII characters in UTF-8 than faults.
+fn is_mostly_utf8(text: &[u8]) -> bool {
+    let (mut right, mut wrong) = (0, 0);
+    for chunk in text.utf8_chunks() {
+        right += chunk.valid().chars().filter(|c| !c.is_ascii()).count();
+        wrong += usize::from(!chunk.invalid().is_empty());
+    }
+    right > wrong
+}
+
 /// Returns the error for text that is not UTF-8: the likely encoding, how to convert the text, and
 /// a word of the result, since the guess may be wrong. If the rest of the text or earlier text is
 /// UTF-8, the file must not be converted.
@@ -122,12 +132,7 @@ pub(crate) fn refusal(text: &[u8], is_utf8_before: bool) -> NotUtf8 {
     let first = std::str::from_utf8(text).map_or_else(|error| error.valid_up_to(), |_| 0);
     let around = &text[first.saturating_sub(GUESS_BYTES_MAX / 2)..];
     let around = &around[..around.len().min(GUESS_BYTES_MAX)];
-    let (mut right, mut wrong) = (0, 0);
-    for chunk in around.utf8_chunks() {
-        right += chunk.valid().chars().filter(|c| !c.is_ascii()).count();
-        wrong += usize::from(!chunk.invalid().is_empty());
-    }
-    if is_utf8_before || right > wrong {
+    if is_utf8_before || is_mostly_utf8(around) {
         let word = escape(word_at(text, first));
         let what = format!("\"{word}\" is not UTF-8, and the text around it is: write it anew");
         return NotUtf8 { what, is_whole: false };

@@ -653,3 +653,51 @@ fn imports_and_the_api_of_etcd_learn_once_of_a_repair_that_has_not_ended() {
     assert_eq!(holds_after_repair(), [true, false]);
     assert_eq!(holds_after_repair(), [true, true]);
 }
+
+/// Its first accent was in a column that is left out. All later rows with one were passed over.
+#[test]
+fn a_column_that_is_left_out_does_not_make_a_file_utf8() {
+    let content = b"id,name,city\n1,Ada,K\xf6ln\n2,Jos\xe9,Madrid\n";
+    check_refused("latin.csv", content, &["--key", "id", "--value", "name"], "line 3: it is not");
+}
+
+/// They were imported, and replaced records with the same key.
+#[test]
+fn objects_inside_a_bad_record_are_no_records() {
+    let ids = ["--key", "id", "--value", "id", "--skip-bad"];
+    let logged = "data: {\n  \"id\": 1,\n  \"in\": [\n    {\"id\": 9}\n  ]\n}\n{\"id\":2}\n";
+    check_import("logged.jsonl", logged, &ids, &[("2", "2")], "passed over 1 bad line");
+    for content in [
+        "{\"id\":1}\n{\"id\":2,\"text\":\"one\ntwo\",\"parent\":\n{\"id\":1}}\n",
+        "{\n\"id\": 1,\n\"x\": NaN,\n\"in\": [\n{\"id\": 9}\n]\n}\n{\"id\": 2}\n",
+        "{\n\"x\": NaN,\n\"in\":\n{\"id\": 9},\n\"id\": 1\n}\n",
+    ] {
+        check_import("nested.jsonl", content, &ids, &[], "has objects inside");
+    }
+}
+
+#[test]
+fn a_bad_line_hides_no_fault_of_the_rest() {
+    let ids = ["--key", "id", "--value", "id", "--skip-bad"];
+    let (cut, rows) = ("[\n{\"id\":1},\nnull,\n{\"id\":2},\n", [("1", "1"), ("2", "2")]);
+    check_import("cut.json", cut, &ids, &rows, "seems to be cut off");
+    // Each line took in all the others, for a time that grew with the square of their number.
+    let open = format!("{{\"id\":1}}\n{}", "{\"id\":1,\"a\":[\n".repeat(500));
+    check_import("open.jsonl", open, &ids, &[], "nothing was imported");
+}
+
+#[test]
+fn joined_tables_need_the_same_order_of_columns() {
+    check_table("capitals.csv", "id,name\n1,Anna\nID,Name\n2,Ben\n");
+    let swapped = "id,name\n1,Anna\nname,id\nBen,2\n";
+    check_refused("swapped.csv", swapped, &["--key", "id"], "line 3: it has the names of the");
+}
+
+#[test]
+fn empty_rows_below_an_export_are_not_its_empty_key() {
+    let header = "key,value,key_b64,value_b64\n";
+    let content = format!("{header},kept,,\na,1,,\n,,,\n");
+    check_import("sheet.csv", content, &[], &[("", "kept"), ("a", "1")], "imported 2 records");
+    let joined = format!("{header}a,1,,\n{header},,,\n");
+    check_import("joined.csv", joined, &[], &[("", ""), ("a", "1")], "imported 2 records");
+}

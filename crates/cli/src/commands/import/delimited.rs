@@ -18,6 +18,8 @@ pub(super) struct Delimited {
     row: Row,
     /// Whether the file may have been written without regard to quotes.
     doubts_quotes: bool,
+    /// Whether no record has come since the last header.
+    is_first: bool,
     /// Rows that repeat the header, as in concatenated files.
     pub(super) headers: Met,
     /// Rows of a file of keys and values that are stored, though they may be no data.
@@ -25,15 +27,22 @@ pub(super) struct Delimited {
 }
 
 impl Delimited {
+    /// Begins at the place of the source, which `is_first` if no record lies before it.
+    ///
     /// # Errors
     /// If a required column is missing.
-    pub(super) fn new(source: &Source, header: Header, shape: &Shape) -> Result<Delimited> {
+    pub(super) fn new(
+        source: &Source,
+        header: Header,
+        shape: &Shape,
+        is_first: bool,
+    ) -> Result<Delimited> {
         let roles = header
             .roles(shape)
             .map_err(|missing| source.refuse(1, &format!("there is no column {missing:?}")))?;
         let doubts_quotes = header.dialect.delimiter == b'\t' && shape.quotes.is_none();
-        let (headers, doubtful) = Default::default();
-        Ok(Delimited { header, roles, row: Row::default(), doubts_quotes, headers, doubtful })
+        let (row, headers, doubtful) = Default::default();
+        Ok(Delimited { header, roles, row, doubts_quotes, is_first, headers, doubtful })
     }
 
     pub(super) fn next(&mut self, source: &mut Source) -> Result<Option<Item>> {
@@ -56,6 +65,7 @@ impl Delimited {
                 && self.is_header()
             {
                 self.headers.on(source.place().line);
+                self.is_first = true;
                 source.advance(BYTE_ORDER_MARK.len() + end);
                 continue;
             }
@@ -100,8 +110,16 @@ impl Delimited {
                 }
                 Ok(()) if self.repeats_header() => {
                     self.headers.on(line);
+                    self.is_first = true;
                     source.advance(end);
                     continue;
+                }
+                Ok(())
+                    if !self.may_have_header_as_data() && self.header.has_names_of(&self.row) =>
+                {
+                    let what = "it has the names of the columns in another order, as in joined \
+                                files: import each by itself, or rename a column if it is a record";
+                    (line, Err(Fault::File(what.to_string())))
                 }
                 Ok(()) => {
                     let is_open = is_last && end == text.len() && !text.ends_with(b"\n");
@@ -113,6 +131,7 @@ impl Delimited {
                 }
             };
             source.advance(end);
+            self.is_first = false;
             return Ok(Some(Item { line, record }));
         }
     }
@@ -139,31 +158,40 @@ impl Delimited {
         matches!(self.roles, Roles::Export { .. })
     }
 
-    /// Returns true for a row of empty cells, such as spreadsheets write below a table. In an
-    /// export such a row is the empty key, and only a line of spaces is blank.
-    fn is_blank(&self) -> bool {
-        self.row.is_blank() && (!self.is_export() || self.row.len() == 1)
+    /// Returns true for a file like an export that lacks some of its columns.
+    fn is_by_hand(&self) -> bool {
+        self.is_export() && self.header.columns.len() < CSV_COLUMNS.len()
     }
 
-    /// Returns true for a repeated header, as in concatenated files. An export may contain the key
-    /// `key` with the value `value`, but never both forms of a key. A list of words may contain its
-    /// heading.
+    /// Returns true for a row of empty cells, such as spreadsheets write below a table. In an
+    /// export such a row is the empty key if it comes first. In one made by hand it may be so
+    /// anywhere.
+    fn is_blank(&self) -> bool {
+        let may_be_key = self.is_export() && self.is_first || self.is_by_hand();
+        self.row.is_blank() && (!may_be_key || self.row.len() == 1)
+    }
+
+    /// An export may contain the key `key` with the value `value`, but never both forms of a key.
+    /// A list of words may contain its heading.
+    fn may_have_header_as_data(&self) -> bool {
+        self.header.columns.len() == 1 || self.is_by_hand()
+    }
+
+    /// Returns true for a repeated header, as in concatenated files.
     fn repeats_header(&self) -> bool {
-        let columns = self.header.columns.len();
-        let may_be_data = columns == 1 || self.is_export() && columns < CSV_COLUMNS.len();
-        !may_be_data && self.is_header()
+        !self.may_have_header_as_data() && self.is_header()
     }
 
     /// Returns true for the empty key or the header in a file like an export, but made by hand.
     fn is_doubtful(&self, key: &[u8]) -> bool {
-        let is_by_hand = self.is_export() && self.header.columns.len() < CSV_COLUMNS.len();
-        is_by_hand && (key.is_empty() || self.is_header())
+        let is_header = || self.is_header() || self.header.has_names_of(&self.row);
+        self.is_by_hand() && (key.is_empty() || is_header())
     }
 
     fn is_header(&self) -> bool {
         let first = self.row.get(0).unwrap_or_default();
         let is_separator = first.eq_ignore_ascii_case("sep=") && self.row.iter().skip(1).eq([""]);
-        is_separator || self.header.is_repeated_by(self.row.iter())
+        is_separator || self.header.is_repeated_by(&self.row)
     }
 
     fn record(&self, is_open: bool) -> std::result::Result<Record, Fault> {

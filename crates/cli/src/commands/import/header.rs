@@ -77,10 +77,15 @@ impl Header {
     }
 
     /// Returns true if a row repeats the column names.
-    pub(super) fn is_repeated_by<'a>(&self, mut fields: impl Iterator<Item = &'a str>) -> bool {
-        let mut columns = self.columns.iter();
-        columns.all(|column| fields.next().is_some_and(|field| cleaned(field).eq(column.chars())))
-            && fields.next().is_none()
+    pub(super) fn is_repeated_by(&self, row: &Row) -> bool {
+        row.len() == self.columns.len()
+            && row.iter().zip(&self.columns).all(|(field, column)| is_name(field, column))
+    }
+
+    /// Returns true if a row has the column names in any order.
+    pub(super) fn has_names_of(&self, row: &Row) -> bool {
+        row.len() == self.columns.len()
+            && self.columns.iter().all(|column| row.iter().any(|field| is_name(field, column)))
     }
 
     /// Returns the columns of key and value.
@@ -115,6 +120,11 @@ fn find_column(columns: &[String], name: &str) -> Option<usize> {
     let folded = fold(name);
     let mut alike = (0..columns.len()).filter(|&index| fold(&columns[index]) == folded);
     alike.next().filter(|_| alike.next().is_none())
+}
+
+/// Returns true if a field is the name of a column, in any letter case.
+fn is_name(field: &str, column: &str) -> bool {
+    cleaned(field).flat_map(char::to_lowercase).eq(column.chars().flat_map(char::to_lowercase))
 }
 
 fn fold(name: &str) -> String {

@@ -20,7 +20,7 @@ use super::keys;
 use super::record::{
     Fault, Item, RECORD_BYTES_MAX, Record, Shape, either, listed, one_more, within_limits,
 };
-use super::skipping::{Passed, SEPARATORS, line_length, matched, pass_over_record};
+use super::skipping::{Brackets, Passed, SEPARATORS, line_length, matched, pass_over_record};
 use super::source::{Source, line_ends};
 use crate::exit::Result;
 use crate::file_format::CSV_COLUMNS;
@@ -28,6 +28,9 @@ use crate::text_input::{BYTE_ORDER_MARK, encoding};
 
 /// Fields that `holm get -o json` prints besides key and value. An import ignores them.
 const FIELDS_LEFT_OUT: [&str; 2] = ["timestamp", "timestamp_text"];
+
+/// How often the input may be parsed for invalid records, on average.
+const PARSES_MAX: u64 = 32;
 
 pub(super) struct Objects {
     shape: Shape,
@@ -37,6 +40,10 @@ pub(super) struct Objects {
     shares_line: bool,
     /// Whether text was skipped that may have had the end of an array.
     has_skipped: bool,
+    /// The line of the last invalid record that was skipped without its closing brace.
+    left_open: Option<u64>,
+    /// Bytes that were parsed for invalid records. Each one that ends in `[` takes in all the next.
+    parsed_in_vain: u64,
 }
 
 /// What is around a place between objects, for an import that goes on there.
@@ -60,7 +67,14 @@ enum Read {
 impl Objects {
     /// Begins at a place that is inside of these.
     pub(super) fn new(shape: Shape, Around { arrays, shares_line }: Around) -> Objects {
-        Objects { shape, arrays, shares_line, has_skipped: false }
+        Objects {
+            shape,
+            arrays,
+            shares_line,
+            has_skipped: false,
+            left_open: None,
+            parsed_in_vain: 0,
+        }
     }
 
     /// Returns what is around the next object.
@@ -83,9 +97,15 @@ impl Objects {
             let record = Err(Fault::Record("this is not a JSON object".to_string()));
             return Ok(Some(Item { line, record }));
         }
+        if let Some(item) = self.end_of_left_open(source.ahead()) {
+            return Ok(Some(item));
+        }
         loop {
             match read(source.ahead(), &self.shape) {
                 Read::Object(length, record) => {
+                    if let Some(item) = self.end_of_left_open(&source.ahead()[length..]) {
+                        return Ok(Some(item));
+                    }
                     let line = source.place().line;
                     source.advance(length);
                     self.shares_line = !go_to_line_end(source);
@@ -94,17 +114,27 @@ impl Objects {
                 Read::Other(line, column, what) => return self.other(source, line, column, &what),
                 Read::Beginning if source.ahead().len() > RECORD_BYTES_MAX => {
                     let what = format!("it has more than {RECORD_BYTES_MAX} bytes");
-                    return self.bad(source, source.place().line, what);
+                    return self.bad(source, source.place().line, what, source.ahead().len());
                 }
                 Read::Beginning => {
                     if !source.read_more()? {
                         let what = "the file ends inside this record: it seems to be cut off";
-                        let item = self.bad(source, source.place().line, what.to_string())?;
+                        let (line, parsed) = (source.place().line, source.ahead().len());
+                        let item = self.bad(source, line, what.to_string(), parsed)?;
+                        self.has_skipped = true;
                         return Ok(item.map(Item::cut));
                     }
                 }
             }
         }
+    }
+
+    /// Returns an error if a text begins with the brace that a skipped record has lacked.
+    fn end_of_left_open(&self, text: &[u8]) -> Option<Item> {
+        let line = self.left_open?;
+        text.iter().find(|byte| !b" \t\r\n]".contains(byte)).filter(|byte| **byte == b'}')?;
+        let what = "this record has objects inside that cannot be told from other records";
+        Some(Item { line, record: Err(Fault::Rest(what.to_string())) })
     }
 
     /// Skips the text between objects; returns false at the end of the input.
@@ -169,12 +199,12 @@ impl Objects {
             let line = place.line + line_ends(&ahead[..error.valid_up_to()]);
             while source.lacks_sample(error.valid_up_to()) && source.read_more()? {}
             return match encoding::refusal(source.ahead(), source.is_utf8()).into() {
-                Fault::Record(what) => self.bad(source, line, what),
+                Fault::Record(what) => self.bad(source, line, what, wrong),
                 fault => Ok(Some(Item { line, record: Err(fault) })),
             };
         }
         if !ahead.starts_with(b"{") {
-            return self.bad(source, place.line, "this is not a JSON object".to_string());
+            return self.bad(source, place.line, "this is not a JSON object".to_string(), 0);
         }
         let indent = source.column();
         let ends_line = matches!(ahead.get(wrong + 1), Some(b'\n' | b'\r'));
@@ -189,11 +219,21 @@ impl Objects {
             _ if line == 1 => (1, format!("column {}: {what}", indent - 1 + column)),
             _ => (line, format!("column {column}: {what}")),
         };
-        self.bad(source, place.line + line as u64 - 1, what)
+        self.bad(source, place.line + line as u64 - 1, what, wrong)
     }
 
-    /// Skips an invalid record, up to where the next one may begin.
-    fn bad(&mut self, source: &mut Source, line: u64, what: String) -> Result<Option<Item>> {
+    /// Skips an invalid record, up to where the next one may begin. So many bytes were `parsed`.
+    fn bad(
+        &mut self,
+        source: &mut Source,
+        line: u64,
+        what: String,
+        parsed: usize,
+    ) -> Result<Option<Item>> {
+        self.parsed_in_vain += parsed as u64;
+        if self.parsed_in_vain > PARSES_MAX * (source.place().offset + parsed as u64) {
+            return Ok(Some(Item { line, record: Err(Fault::Rest(what)) }));
+        }
         let text = source.ahead();
         if let Some(length) = matched(text) {
             source.advance(length);
@@ -203,9 +243,11 @@ impl Objects {
         if self.shares_line && text[1..line_length(text).max(1)].contains(&b'{') {
             return Ok(Some(Item { line, record: Err(Fault::Rest(what)) }));
         }
-        let passed = pass_over_record(source)?;
+        let mut seen = Brackets::default();
+        let passed = pass_over_record(source, &mut seen)?;
         self.shares_line = passed == Passed::ToItsEnd;
-        self.has_skipped |= passed != Passed::ToItsEnd;
+        self.has_skipped |= passed != Passed::ToItsEnd && seen.has_end_of_list;
+        self.left_open = (passed == Passed::Open).then_some(line).or(self.left_open);
         let fault = if passed == Passed::Others { Fault::Rest(what) } else { Fault::Record(what) };
         Ok(Some(Item { line, record: Err(fault) }))
     }

@@ -4,6 +4,7 @@
 //! that is not indented further, and begins with its closing brace or with another object. It also
 //! ends with its first line if an object follows that cannot be a part of it.
 //! If other records seem to begin before its end, the import stops, because they would be lost.
+//! It also stops at a brace that shows that it has gone on too early, among the parts of the object.
 
 use super::source::Source;
 use crate::exit::Result;
@@ -19,8 +20,19 @@ pub(super) enum Passed {
     ToItsEnd,
     /// In whole lines, up to the next record or the end of the input.
     Lines,
+    /// The same, and a brace is still open: the objects that follow may be inside of it.
+    Open,
     /// The same, over places such as `}, {` that seem to begin other records.
     Others,
+}
+
+/// The brackets of the lines that were passed over.
+#[derive(Default)]
+pub(super) struct Brackets {
+    /// How many more braces open than close.
+    open: i64,
+    /// One of them may be the end of an array around the records.
+    pub(super) has_end_of_list: bool,
 }
 
 /// Tells the brackets of a line from the characters of its strings.
@@ -72,13 +84,16 @@ pub(super) fn matched(text: &[u8]) -> Option<usize> {
 }
 
 /// Passes over an object whose brackets do not match within its line, or over a line without one.
-pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
+pub(super) fn pass_over_record(source: &mut Source, seen: &mut Brackets) -> Result<Passed> {
     let (is_object, indent) = (source.ahead().starts_with(b"{"), source.column());
     // Lines such as `}, {`, and whole objects, are those of a nested list if the object's own brace
     // comes after them.
-    let (mut open, mut has_others, mut may_have_others) = (0, false, false);
-    let line = pass_over_line(source, &mut open)?;
-    if !is_object || line.takes_no_object() && matches!(first_of_line(source)?, Some((_, b'{'))) {
+    let (mut has_others, mut may_have_others) = (false, false);
+    let line = pass_over_line(source, seen)?;
+    // An object may begin behind other text, as in `data: {`.
+    let begins_object = is_object || line.last == b'{';
+    if !begins_object || line.takes_no_object() && matches!(first_of_line(source)?, Some((_, b'{')))
+    {
         return Ok(Passed::Lines);
     }
     while let Some((blanks, first)) = first_of_line(source)? {
@@ -86,16 +101,20 @@ pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
         if is_outer && first == b'{' {
             break;
         }
-        if is_outer && first == b'}' && open == 1 && !has_others {
+        if is_outer && first == b'}' && seen.open == 1 && !has_others {
             source.advance(blanks + 1);
             return Ok(Passed::ToItsEnd);
         }
-        let before = open;
-        has_others |= pass_over_line(source, &mut open)?.begins_another;
-        may_have_others |= is_outer && first == b'}' && open >= before;
-        may_have_others |= first == b'{' && open == before;
+        let before = seen.open;
+        has_others |= pass_over_line(source, seen)?.begins_another;
+        may_have_others |= is_outer && first == b'}' && seen.open >= before;
+        may_have_others |= first == b'{' && seen.open == before;
     }
-    Ok(if has_others || may_have_others { Passed::Others } else { Passed::Lines })
+    Ok(match seen.open {
+        _ if has_others || may_have_others => Passed::Others,
+        1.. => Passed::Open,
+        _ => Passed::Lines,
+    })
 }
 
 /// The summary of a line that was passed over.
@@ -117,17 +136,19 @@ impl Line {
     }
 }
 
-/// Passes over a line, and counts the braces that are open.
-fn pass_over_line(source: &mut Source, open: &mut i64) -> Result<Line> {
+/// Passes over a line, and adds its brackets.
+fn pass_over_line(source: &mut Source, seen: &mut Brackets) -> Result<Line> {
     let (mut line, mut strings) = (Line::default(), Strings::default());
     loop {
         let ahead = source.ahead();
         let length = line_length(ahead);
         for &byte in &ahead[..length] {
             line.last = if byte.is_ascii_whitespace() { line.last } else { byte };
+            // A quote may be missing.
+            seen.has_end_of_list |= byte == b']';
             if !strings.has(byte) {
-                line.begins_another |= byte == b'{' && *open == 0;
-                *open += i64::from(byte == b'{') - i64::from(byte == b'}');
+                line.begins_another |= byte == b'{' && seen.open == 0;
+                seen.open += i64::from(byte == b'{') - i64::from(byte == b'}');
                 line.lists += i64::from(byte == b'[') - i64::from(byte == b']');
             }
         }

@@ -41,7 +41,7 @@ pub(super) struct Source {
     /// The offset at which the line began.
     line_begin: u64,
     is_after_return: bool,
-    /// Whether the processed text contains non-ASCII characters.
+    /// Whether the processed text contains non-ASCII characters in UTF-8.
     is_utf8: bool,
     buffer: Vec<u8>,
     /// Number of bytes of the buffer that were processed.
@@ -140,7 +140,7 @@ impl Source {
     pub(super) fn advance(&mut self, bytes: usize) {
         let passed = &self.buffer[self.passed..self.passed + bytes];
         self.place.crc = crc32c::crc32c_append(self.place.crc, passed);
-        self.is_utf8 |= !passed.is_ascii();
+        self.is_utf8 = self.is_utf8 || !passed.is_ascii() && str::from_utf8(passed).is_ok();
         for (index, &byte) in passed.iter().enumerate() {
             let is_end = matches!(byte, b'\n' | b'\r');
             // A carriage return followed by a line feed is one line end.
