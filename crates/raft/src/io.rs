@@ -88,7 +88,8 @@ pub enum Input {
     /// Answers [`Output::ReadSnapshot`]: there is no snapshot, or no more of it. The replica asks
     /// again later.
     SnapshotFailed(ReplicaId),
-    /// Answers the last [`Output::InstallSnapshot`] of a snapshot.
+    /// Answers the last [`Output::InstallSnapshot`] of a snapshot, or tells that the earlier ones
+    /// were thrown away.
     SnapshotDone {
         /// The id of the snapshot.
         id: u64,

@@ -13,7 +13,7 @@
 //!
 //! * Probe: one message at a time, until the logs are known to agree at some place.
 //! * Replicate: entries are sent without waiting for answers, as far as the window allows.
-//! * Snapshot: one chunk of a snapshot at a time.
+//! * Snapshot: two chunks of a snapshot at a time.
 //!
 //! # Invariants
 //! * `matched < next`; entries up to `matched` are durable there and never change.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use bytes::Bytes;
-use raft::{Body, Message, ReplicaId, SnapshotMeta, Ticks};
+use raft::{Body, LogIndex, Message, ReplicaId, SnapshotMeta, Ticks};
 use storage::{Engine, IncomingSnapshot, Value};
 
 use super::Replica;
@@ -58,6 +58,8 @@ pub(crate) struct Arrived {
 /// A snapshot that is arriving.
 pub(super) struct Incoming {
     id: u64,
+    /// The last entry that it covers.
+    index: LogIndex,
     /// Differs from that of an earlier try to receive the same snapshot.
     attempt: u64,
     /// None while another thread writes it.
@@ -182,6 +184,7 @@ impl Replica {
             self.attempts += 1;
             self.incoming = Some(Box::new(Incoming {
                 id: meta.id,
+                index: meta.position.index,
                 attempt: self.attempts,
                 written: Some(Written::begin(&self.engine)),
                 waiting: Vec::new(),
@@ -301,21 +304,31 @@ impl Replica {
     /// Returns when the rest of a snapshot is expected no longer.
     pub(super) fn incoming_deadline(&self) -> Option<Ticks> {
         let patience = ABANDONED_TIMEOUTS * self.options.raft.election_timeout_ticks;
-        let unfinished = self.incoming.as_ref().filter(|it| it.announced.is_none());
-        unfinished.map(|_| self.heard_at.after(patience))
+        let unfinished = self.incoming.as_ref().filter(|it| it.announced.is_none())?;
+        // Another leader may still have had the entries.
+        let is_overtaken = unfinished.index <= self.state.applied.index;
+        Some(if is_overtaken { self.heard_at } else { self.heard_at.after(patience) })
     }
 
     /// Deletes the part of a snapshot whose rest does not come.
     pub(super) fn drop_abandoned_snapshot(&mut self) {
         if self.incoming_deadline().is_some_and(|due| due <= self.now) {
-            self.incoming = None;
+            self.drop_part();
         }
     }
 
     /// Deletes the part of a snapshot whose rest has no room: it may be what fills the disk.
     pub(super) fn drop_unfinished_snapshot(&mut self) {
-        if self.incoming.take_if(|incoming| incoming.announced.is_none()).is_some() {
+        if self.incoming.as_ref().is_some_and(|incoming| incoming.announced.is_none()) {
+            self.drop_part();
             self.pause_snapshots();
+        }
+    }
+
+    /// Deletes what has arrived. The protocol would take all the rest otherwise, in vain.
+    fn drop_part(&mut self) {
+        if let Some(Incoming { id, .. }) = self.incoming.take().map(|incoming| *incoming) {
+            self.raft_step(raft::Input::SnapshotDone { id, is_installed: false });
         }
     }
 

@@ -570,3 +570,40 @@ fn a_snapshot_that_has_waited_for_long_is_still_a_repetition() {
     assert!(group.read(leader));
     assert_eq!(group.repeated, 1);
 }
+
+/// Returns a group whose first late replica has the first chunks of a snapshot, and its leader.
+fn with_a_part() -> (Group, usize) {
+    let mut group = Group::new(1);
+    let leader = group.elect();
+    (0..40).for_each(|_| group.commit(leader));
+    group.late_are_away = false;
+    group.pass(100);
+    for _ in 0..4 {
+        group.settle(&LATE[1..]);
+        assert!(group.read(leader));
+    }
+    group.settle(&LATE[1..]);
+    (group, leader)
+}
+
+/// Its tables stayed until the next restart, for a group that never fell silent.
+#[test]
+fn a_part_of_a_snapshot_is_deleted_once_the_log_has_brought_the_rest() {
+    let (mut group, leader) = with_a_part();
+    let tables = |group: &Group| {
+        let files = group.disks[LATE[0]].files();
+        let tables = files.iter().filter(|(path, _)| path.starts_with("node/tables")).count();
+        let levels = group.nodes[LATE[0]].engine().stats().levels;
+        tables as u64 - levels.iter().map(|level| level.tables).sum::<u64>()
+    };
+    assert!(tables(&group) > 0);
+    // The next one has flushed nothing, and so has all entries.
+    let request = Request::Transfer(ReplicaId(REPLICAS[(leader + 1) % LATE[0]]));
+    group.inputs.push_back((leader, Input::Request { group: FIRST_GROUP, id: 99, request }));
+    for _ in 0..50 {
+        group.pass(100);
+        group.settle(&LATE[1..]);
+    }
+    let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
+    assert_eq!((applied(LATE[0]), tables(&group)), (applied(leader), 0));
+}

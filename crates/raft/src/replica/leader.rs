@@ -338,6 +338,8 @@ impl Raft {
         }
         self.admit_early_reads(out);
         self.continue_change(out);
+        // The change may have removed those whose answers they wait for.
+        self.serve_reads(out);
     }
 
     /// Returns true if an entry of this leader's term is committed as soon as one other replica has

@@ -208,6 +208,10 @@ impl Raft {
     }
 
     pub(super) fn snapshot_done(&mut self, id: u64, is_installed: bool, out: &mut Vec<Output>) {
+        if self.following.incoming.take_if(|part| !is_installed && part.0.id == id).is_some() {
+            // The next chunk is answered with a request for the first one.
+            self.following.early = None;
+        }
         if self.following.installing.as_ref().is_none_or(|meta| meta.id != id) {
             return;
         }

@@ -392,9 +392,7 @@ impl Group {
             Output::InstallSnapshot { meta, offset, data, is_last } => {
                 let end = offset + data.len() as u64;
                 let at = show_position(meta.position);
-                if is_last {
-                    replica.installing = Some(meta);
-                }
+                replica.installing = Some(meta);
                 let last = if is_last { ", the last" } else { "" };
                 format!("gets bytes {offset}..{end} of the snapshot at {at}{last}")
             }
