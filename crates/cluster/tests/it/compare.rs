@@ -223,3 +223,44 @@ fn an_answer_that_is_missing_once_only_puts_the_end_of_a_wrong_node_off() {
     nodes.run(EVERY);
     assert_eq!(nodes.damaged(), [wrong]);
 }
+
+/// The new shard had no verdict yet, and its last sound copy was erased.
+#[test]
+fn a_difference_stays_undecided_in_the_shard_that_is_split_off() {
+    let mut nodes = Nodes::new(3);
+    let (wrong, late) = (nodes.leader(), (nodes.leader() + 1) % 3);
+    let key = |name: &str| KeyspaceId(1).encode(name.as_bytes());
+    nodes.add_row(wrong, &key("u"));
+    nodes.deaf = vec![(late, FIRST_GROUP)];
+    nodes.run(EVERY / 4);
+    assert_eq!(nodes.reported(), [(FIRST_GROUP, None)]);
+    // As a snapshot would bring it.
+    nodes.add_row(late, &key("u"));
+    nodes.deaf.clear();
+    nodes.run(5000);
+    nodes.split([key("t").into()]);
+    nodes.run(3 * EVERY);
+    let last = nodes.found.last().unwrap();
+    assert_eq!((last.group, last.wrong.len()), (3, 1));
+    assert_eq!((nodes.damaged(), nodes.reported()), (vec![], vec![(3, None)]));
+}
+
+/// It named the node of the second verdict, which may be the sound one.
+#[test]
+fn a_node_that_has_missed_the_first_verdict_does_not_take_one_against_it() {
+    let mut nodes = Nodes::new(5);
+    let [leader, first, other, late] = [0, 1, 2, 3].map(|at| (nodes.leader() + at) % 5);
+    let key = KeyspaceId(1).encode(b"key 0200 is not there");
+    for (with_row, deaf) in [(&[first][..], vec![(late, TIME)]), (&[leader, other], vec![])] {
+        with_row.iter().for_each(|at| nodes.add_row(*at, &key));
+        nodes.deaf = deaf;
+        let found = nodes.found.len();
+        while nodes.found.len() == found {
+            nodes.run(EVERY / 1000);
+        }
+    }
+    assert_eq!(Vec::from_iter(nodes.found.iter().map(|it| it.wrong.len())), [1, 2]);
+    nodes.call(FIRST_GROUP, Request::Transfer(ReplicaId(late as u64 + 1)));
+    nodes.run(100);
+    assert_eq!((nodes.leader(), nodes.reported()), (late, vec![(FIRST_GROUP, None)]));
+}

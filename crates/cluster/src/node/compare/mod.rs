@@ -369,7 +369,14 @@ impl Node {
         let has_kept = read.replaced == self.comparison.replaced
             && self.replicas.get(&read.group).is_some_and(|replica| replica.has_kept(&read.read));
         match digest {
-            Ok(_) if !has_kept => {}
+            // Other nodes are asked again. The own part would count as unreadable.
+            Ok(_) if !has_kept => {
+                let Comparison { open, due, every, .. } = &mut self.comparison;
+                let is_own = read.to == self.options.id;
+                if open.take_if(|open| is_own && open.question == read.question).is_some() {
+                    *due = Some(self.now.after((*every / PARTS_MAX).max(1)));
+                }
+            }
             Ok(digest) if read.to == self.options.id => {
                 self.was_measured(read.question, digest, out);
             }

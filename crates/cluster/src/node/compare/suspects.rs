@@ -41,6 +41,15 @@ pub(in crate::node) struct Suspects {
     reports: BTreeMap<u64, (Option<ReplicaId>, Ticks)>,
 }
 
+impl Suspects {
+    /// Has what is known of a group hold for another one, which gets keys of it.
+    pub(in crate::node) fn pass_on(&mut self, from: u64, to: u64) {
+        let Some(&(node, at)) = self.reports.get(&from) else { return };
+        let known = self.reports.entry(to).or_insert((node, at));
+        *known = (node.filter(|_| known.0 == node), known.1.max(at));
+    }
+}
+
 /// A node that was reported to the leader of the first group.
 struct Suspect {
     node: ReplicaId,
@@ -71,10 +80,17 @@ impl Node {
         let mut all =
             BTreeSet::from_iter(voters.iter().chain(learners).copied().chain(first.leader()));
         all.remove(&self.options.id);
-        // Before it is taken here, so that a verdict against the first one reaches the others.
-        let bytes = encode_differs(node.filter(|_| !self.is_undecided(group)), group);
-        out.extend(all.into_iter().map(|to| Output::send(TIME, to, bytes.clone())));
+        let was_undecided = self.is_undecided(group);
         self.take_report(node, group, out);
+        let verdicts = match self.is_undecided(group) {
+            false => &[node][..],
+            // Those that know the first verdict need this one. Others must not begin with it.
+            true if node.is_some() && !was_undecided => &[None, node],
+            true => &[None],
+        };
+        for bytes in verdicts.iter().map(|node| encode_differs(*node, group)) {
+            out.extend(all.iter().map(|to| Output::send(TIME, *to, bytes.clone())));
+        }
     }
 
     /// Returns true if the replicas of a group differ, and it is unknown which one is right.
