@@ -144,7 +144,7 @@ fn those_that_may_have_seen_a_lost_commit_do_not_go_on() {
         assert_matches!(refused, Response::Refused(Refusal::TooOld { .. }));
         // Nor with new reads, as a batch is repeated: other groups may have its first writes.
         let again = Commit { txn: late.txn, ..nodes.writing(group, name, "late") };
-        let refused = nodes.ask(group, Request::Commit(again));
+        let refused = nodes.ask(group, Request::Commit(again.clone()));
         assert_matches!(refused, Response::Refused(Refusal::TooOld { .. }));
         // A client is not told that it was aborted: other groups may have parts of it.
         let shard = nodes.up[&1].replica(group).and_then(Replica::shard).unwrap();
@@ -153,6 +153,8 @@ fn those_that_may_have_seen_a_lost_commit_do_not_go_on() {
         // Groups that wait for it are, and the past stays.
         let status = Request::Status { txn: late.txn, anchor: late.anchor, abort_if_absent: true };
         assert_eq!(nodes.ask(group, status), Response::Ended(Some(cluster::Outcome::Aborted)));
+        let refused = nodes.ask(group, Request::Commit(again));
+        assert_matches!(refused, Response::Refused(Refusal::TooOld { .. }), "also with a record");
         let past = nodes.ask(group, Request::Get { read_ts: lost, key: key(name) });
         assert_eq!(past, Response::Value(Some((kept, "kept".into()))));
         let committed = nodes.ask(group, Request::Commit(early));

@@ -284,7 +284,11 @@ impl Transaction {
                 let shard = self.shard.clone();
                 Ok(PendingCommit { shard, ts, commit: None, is_repetition: true })
             }
-            Outcome::Aborted => Err(Error::GivenUp),
+            Outcome::Aborted => {
+                // The record may stand for a commit that a recovery has lost.
+                self.options.id.iter().try_for_each(|id| self.shard.check_outcome_is_kept(id))?;
+                Err(Error::GivenUp)
+            }
         }
     }
 }
