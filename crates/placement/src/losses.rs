@@ -151,6 +151,14 @@ pub(crate) fn needs(
         let left = Vec::from_iter(shard.voters.iter().filter(is_left).copied());
         let (linked, left) = (layout.broken.votes(&left), left.len());
         let needed = shard.voters.len() / 2 + 1;
+        // These could elect a leader. So the shard may have moved while this node was cut off.
+        if linked >= needed
+            && shard.leader.is_none()
+            && !shard.voters.contains(&node)
+            && !is_gone(node)
+        {
+            return Some(say_place(*group, &[], None));
+        }
         if left >= needed && shard.voters.contains(&node) && linked < needed {
             return Some(format!("a link between the other nodes of shard {group} is broken"));
         }
@@ -261,6 +269,19 @@ mod tests {
         assert_eq!(check([2, 4], 1), (0, 0, [false, true]));
     }
 
+    /// A leader of the first shard that had been cut off let the shard's new nodes be removed.
+    #[test]
+    fn a_shard_may_be_anywhere_if_its_last_known_nodes_answer_and_none_leads_it() {
+        let is_needed = |leader: Option<u64>, there: u64, is_given_up: bool| {
+            let (voters, leader) = ([4, 5, 6].map(NodeId).into(), leader.map(NodeId));
+            let shard = Placed { voters, leader, ..Placed::default() };
+            let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
+            needs(&layout, NodeId(9), |it| it.0 <= there, |it| is_given_up && it.0 > 6).is_some()
+        };
+        assert!(is_needed(None, 6, false) && !is_needed(None, 6, true));
+        assert!(!is_needed(Some(4), 6, false) && !is_needed(None, 4, false));
+    }
+
     #[test]
     fn a_node_with_a_full_disk_is_no_spare_and_stops_no_shard() {
         let voters = [1, 2, 3].map(|node| (NodeId(node), true)).to_vec();
@@ -324,7 +345,7 @@ mod tests {
     fn a_node_is_needed_by_a_shard_that_is_on_its_way_there() {
         let [was, nodes] = [[2, 3, 4], [2, 4, 5]].map(|nodes| nodes.map(NodeId).to_vec());
         let plan = Some(Plan { was: was.clone(), nodes, why: Reason::Order, newest: None });
-        let shard = Placed { voters: was, plan, ..Placed::default() };
+        let shard = Placed { voters: was, plan, leader: Some(NodeId(4)), ..Placed::default() };
         let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
         let is_needed = |away| needs(&layout, NodeId(5), |it| it.0 != away, |_| false).is_some();
         assert_eq!([2, 3, 5].map(is_needed), [true, false, false]);

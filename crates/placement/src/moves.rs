@@ -350,7 +350,7 @@ impl Placement {
             heard.entry(*group).or_default().push(plan.clone());
         }
         self.layout.has_gap = has_gap(all);
-        let mut before = std::mem::take(&mut self.layout.shards);
+        // Plans are judged by the shards of the last look.
         let shards = all.iter().filter(|view| view.group != FIRST_GROUP).map(|view| {
             let voters: Vec<_> = view.voters.iter().map(|(node, _)| *node).collect();
             let missing = view.voters.iter().filter(|(_, is_ready)| !is_ready);
@@ -360,7 +360,7 @@ impl Placement {
             let told = view.leader.and_then(|leader| self.facts_of(leader)?.usage.as_ref());
             // A new leader has not measured it yet.
             let usage = told.and_then(|told| told.shards.get(&view.group).cloned());
-            let usage = usage.or_else(|| before.remove(&view.group)?.usage);
+            let usage = usage.or_else(|| self.layout.shards.get(&view.group)?.usage.clone());
             (view.group, Placed { voters, leader: view.leader, missing, plan, usage })
         });
         // A tree that is made at once has full nodes. One by one, a third would stay empty.

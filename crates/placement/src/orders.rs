@@ -46,13 +46,14 @@ impl Placement {
             return Ok(false);
         }
         let plan = order(self.layout(), shard, from, to, |leader| self.knows_plans(leader))?;
-        if plan.is_some() && self.is_full(to) {
+        if plan.is_some() && (self.is_full(to) || self.layout().hangs(to)) {
             let is_open = self.layout().shards.get(&shard).and_then(|it| it.plan.as_ref());
             let later = match is_open.is_some_and(Plan::is_open_order) {
                 true => "; the move has begun, and may go on then",
                 false => "",
             };
-            return Err(format!("the disk of node {to} is full: give it space{later}"));
+            let what = if self.is_full(to) { "is full: give it space" } else { "hangs: mend it" };
+            return Err(format!("the disk of node {to} {what}{later}"));
         }
         Ok(plan.map(|plan| self.order(shard, plan, now)).is_none())
     }

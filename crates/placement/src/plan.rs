@@ -467,13 +467,21 @@ impl Layout {
     }
 
     /// Returns true if a plan waits for a node whose disk hangs, or is nearly full and may take
-    /// nothing, while another one can do better. A move for the balance or the zones can wait.
+    /// nothing, while another one can do better. A move for the balance or the zones can wait. An
+    /// operator's gives way only to repairs, which it would hold up.
     pub(crate) fn has_better_target(&self, plan: &Plan, awaited: NodeId) -> bool {
         let is_free = |node: &NodeId| !plan.was.contains(node) && !plan.nodes.contains(node);
         let mut free =
             self.nodes.iter().filter(|(node, it)| it.is_usable() && !it.hangs && is_free(node));
         match plan.why {
-            Reason::Order => false,
+            Reason::Order => {
+                let lacks_copy = |Placed { voters, .. }: &Placed| {
+                    (1..self.copies).contains(&voters.len())
+                        || voters.iter().any(|node| !self.nodes.contains_key(node))
+                };
+                (self.hangs(awaited) || self.room(awaited) == Room::Full)
+                    && self.shards.values().any(lacks_copy)
+            }
             Reason::Load | Reason::Zone if self.hangs(awaited) => true,
             // The plan would keep that node from giving shards away.
             Reason::Load | Reason::Zone if self.room(awaited) == Room::Full => true,

@@ -209,3 +209,42 @@ fn only_a_whole_copy_on_a_sound_node_that_answers_keeps_a_shard() {
         it.shards.insert(8, Placed { voters: vec![NodeId(1)], ..Placed::default() });
     }));
 }
+
+/// The shard stayed at two copies, and its leader repaired no other one.
+#[test]
+fn a_move_by_hand_that_is_stuck_gives_way_to_a_repair() {
+    assert!(is_move_kept(Reason::Order, |it| node(it, 4).hangs = true));
+    assert!(is_move_kept(Reason::Order, |it| _ = it.nodes.remove(&NodeId(2))));
+    assert!(!is_move_kept(Reason::Order, |it| {
+        node(it, 4).hangs = true;
+        it.nodes.remove(&NodeId(2));
+    }));
+    assert!(!is_move_kept(Reason::Order, |it| {
+        node(it, 4).room = Room::Full;
+        it.shards.insert(9, Placed { voters: [1, 5].map(NodeId).into(), ..Placed::default() });
+    }));
+}
+
+/// They were judged while the list of shards was empty.
+#[test]
+fn plans_are_judged_beside_the_other_shards() {
+    let mut placement = five_nodes(|it| (2..=3).for_each(|id| node(it, id).room = Room::Full));
+    let view = |group, voters: [u64; 3]| ShardView {
+        group,
+        keys: base::KeyRange::all(),
+        epoch: 2,
+        anchored_after: None,
+        term: 1,
+        leader: Some(NodeId(1)),
+        voters: voters.map(|node| (NodeId(node), true)).into(),
+        shard: None,
+    };
+    let [was, nodes] = [[1, 2, 3], [1, 2, 4]].map(|nodes| nodes.map(NodeId).to_vec());
+    placement.hold(7, Plan { was, nodes, why: Reason::Room, newest: None }, Ticks(0));
+    let mut is_kept = |all: &[ShardView]| {
+        (0..2).for_each(|_| placement.look_at_shards(all, |_| true, Ticks(0)));
+        placement.facts.plans.contains_key(&7)
+    };
+    assert!(is_kept(&[view(7, [1, 2, 3])]));
+    assert!(!is_kept(&[view(7, [1, 2, 3]), view(9, [1, 3, 5])]));
+}
