@@ -26,7 +26,6 @@ mod troubles;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use base::Timestamp;
@@ -235,7 +234,7 @@ impl Driver {
             }
             if self.placer.is_urgent(&self.node, now) || now >= self.looked_at.after(LOOK_TICKS) {
                 self.looked_at = now;
-                shared.questions.give_up_lost(now);
+                shared.give_up_lost_question(now);
                 shared.look_at_locks(&self.node, now);
                 self.report_damage(now);
                 self.look_at_disk(now);
@@ -250,7 +249,7 @@ impl Driver {
             }
             let unsent = self.outgoing.flush(now);
             long_steps.iter().for_each(|steps| steps.set(None));
-            thread::park_timeout(self.time_to_sleep(unsent, now));
+            shared.mailbox.sleep(self.time_to_sleep(unsent, now));
         }
     }
 

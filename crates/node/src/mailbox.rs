@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Wake;
 use std::thread::Thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::recovery::Survey;
@@ -78,6 +79,8 @@ struct Queue {
 pub(crate) struct Mailbox {
     queue: Mutex<Queue>,
     thread: OnceLock<Thread>,
+    /// The thread also parks while it waits for the log, and would miss a call then.
+    is_woken: AtomicBool,
     is_over: AtomicBool,
 }
 
@@ -124,9 +127,17 @@ impl Mailbox {
 
     /// Wakes the replica's thread to look for work.
     pub(crate) fn wake(&self) {
+        self.is_woken.store(true, Ordering::Release);
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
+    }
+
+    /// Sleeps until [`Mailbox::wake`], unless that was called since the last sleep.
+    pub(crate) fn sleep(&self, at_most: Duration) {
+        let is_woken = self.is_woken.load(Ordering::Relaxed);
+        std::thread::park_timeout(if is_woken { Duration::ZERO } else { at_most });
+        self.is_woken.swap(false, Ordering::Acquire);
     }
 
     /// Ends the replica's thread.
@@ -148,5 +159,20 @@ impl Wake for Mailbox {
 
     fn wake_by_ref(self: &Arc<Self>) {
         Mailbox::wake(self);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_counts_although_the_thread_has_parked_for_something_else() {
+        let mailbox = Mailbox::default();
+        mailbox.take_over();
+        mailbox.wake();
+        std::thread::park();
+        mailbox.sleep(Duration::MAX);
+        assert!(!mailbox.is_woken.load(Ordering::Relaxed), "the next sleep lasts");
     }
 }

@@ -35,12 +35,15 @@ impl RoundTrips {
         last.push_front(ticks);
     }
 
+    fn shortest(&self, node: NodeId) -> Option<u64> {
+        self.0.get(&node).filter(|last| last.len() >= NEEDED)?.iter().min().copied()
+    }
+
     /// Returns the round trip to the nearest third of these nodes: with three or five copies, those
     /// that a commit waits for. `None` if that is not known.
     fn distance(&mut self, nodes: &[NodeId]) -> Option<u64> {
         self.0.retain(|node, _| nodes.contains(node));
-        let known = self.0.values().filter(|last| last.len() >= NEEDED);
-        let mut shortest: Vec<_> = known.filter_map(|last| last.iter().min().copied()).collect();
+        let mut shortest: Vec<_> = nodes.iter().filter_map(|node| self.shortest(*node)).collect();
         shortest.sort_unstable();
         shortest.get(nodes.len().saturating_sub(1) / 3).copied()
     }
@@ -51,6 +54,11 @@ impl Shared {
     pub(crate) fn measure_distance(&self, nodes: &[NodeId]) -> Option<u64> {
         nodes.iter().for_each(|node| self.ask_for_echo(*node));
         self.round_trips().distance(nodes)
+    }
+
+    /// Returns the round trip to a node in ticks, if it is known.
+    pub(crate) fn round_trip_to(&self, node: NodeId) -> Option<u64> {
+        self.round_trips().shortest(node)
     }
 
     pub(crate) fn ask_for_echo(&self, node: NodeId) {

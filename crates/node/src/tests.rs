@@ -463,21 +463,6 @@ fn a_voter_stays_while_another_one_answers_and_takes_no_commits() {
     });
 }
 
-/// It counted as one that had never joined, and was removed.
-#[test]
-fn a_stopped_node_without_a_vote_stays_when_another_member_gets_its_address() {
-    let beds = [Bed::new(), Bed::new(), Bed::new()];
-    let nodes = three(&beds);
-    let (stopped, mover) = (Bed::new(), Bed::new());
-    let [away, moved] = [&stopped, &mover].map(|bed| bed.join(&beds[0]).node);
-    let _moved = Bed { disk: mover.disk, ..stopped }.start();
-    let has_lost_it =
-        || nodes[0].address_of(away).is_none() && nodes[0].address_of(moved).is_some();
-    until(&nodes[0], |_| has_lost_it());
-    SystemClock.pause(Duration::from_secs(2));
-    assert!(nodes[0].status().members.iter().any(|it| it.node == away));
-}
-
 #[test]
 fn nodes_that_all_have_new_addresses_find_each_other_through_a_seed() {
     let before = [Bed::new(), Bed::new(), Bed::new()];

@@ -25,7 +25,7 @@ use crate::shared::Shared;
 /// Called with the time, or with `None` if there was no answer. It must not wait for anything.
 pub(crate) type Told = Box<dyn FnOnce(Option<Timestamp>) + Send>;
 
-/// Time after which a question counts as lost, in milliseconds.
+/// Time after which a question counts as lost, in milliseconds, beyond its round trip.
 const LOST_MS: u64 = 100;
 
 /// The questions of this node.
@@ -95,11 +95,10 @@ impl Questions {
     }
 
     /// Gives a question up that has no answer for long, and those behind it.
-    pub(crate) fn give_up_lost(&self, now: Ticks) {
+    fn give_up_lost(&self, now: Ticks, round_trip_ms: u64) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(open) = state.open.take_if(|open| open.since.after(LOST_MS) <= now) else {
-            return;
-        };
+        let is_lost = |open: &mut Open| open.since.after(round_trip_ms + LOST_MS) <= now;
+        let Some(open) = state.open.take_if(is_lost) else { return };
         let next = std::mem::take(&mut state.next);
         drop(state);
         open.waiting.into_iter().chain(next).for_each(|told| told(None));
@@ -120,6 +119,12 @@ impl Shared {
             }
             _ => told(None),
         }
+    }
+
+    /// Ends the wait for a question whose answer does not come.
+    pub(crate) fn give_up_lost_question(&self, now: Ticks) {
+        let round_trip = self.first_leader().and_then(|leader| self.round_trip_to(leader));
+        self.questions.give_up_lost(now, round_trip.unwrap_or(0));
     }
 
     /// Handles a message about the time. Returns false if that is up to the replica's thread.
@@ -172,9 +177,9 @@ mod tests {
         assert_eq!(*answers.lock().unwrap(), [(1, Some(70)), (2, Some(80)), (3, Some(80))]);
         answers.lock().unwrap().clear();
         assert_eq!(all(10), [Some(3), None, None]);
-        questions.give_up_lost(Ticks(9 + LOST_MS));
+        questions.give_up_lost(Ticks(309 + LOST_MS), 300);
         assert!(answers.lock().unwrap().is_empty());
-        questions.give_up_lost(Ticks(10 + LOST_MS));
+        questions.give_up_lost(Ticks(310 + LOST_MS), 300);
         assert_eq!(*answers.lock().unwrap(), [(1, None), (2, None), (3, None)]);
         assert_eq!(questions.add(told(4), Ticks(200)), Some(4));
         answers.lock().unwrap().clear();

@@ -201,13 +201,8 @@ impl Driver {
     /// Changes the voters if nodes were added, lost or replaced.
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let members = config.members().into_iter().map(|id| NodeId(id.0));
-        // Its leader crashed before it had saved the address, and so before it answered.
-        // One that has only lost its address to another member has an empty one.
-        let never_joined = |node: NodeId| {
-            !config.is_voter(ReplicaId(node.0)) && addresses.with_empty().all(|(it, _)| it != node)
-        };
-        self.taken
-            .set(members.filter(|node| addresses.is_taken(*node) || never_joined(*node)), now);
+        let votes = |node: NodeId| config.is_voter(ReplicaId(node.0));
+        self.taken.set(members.filter(|node| seems_gone(*node, votes(*node), addresses)), now);
         let members = config.members().into_iter().map(|id| NodeId(id.0));
         let full = Vec::from_iter(members.filter(|node| self.shared.placement().is_full(*node)));
         self.full.set(full.iter().copied(), now);
@@ -307,9 +302,31 @@ impl Driver {
     }
 }
 
+/// Returns true if a later node has the address of a member, or if that never got its number: its
+/// leader crashed before it had saved the address, and so before it answered.
+fn seems_gone(node: NodeId, votes: bool, addresses: &Addresses) -> bool {
+    // One that has only lost its address to another member has an empty one.
+    addresses.is_taken(node) || !votes && addresses.with_empty().all(|(it, _)| it != node)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// It counted as one that had never joined, and was removed.
+    #[test]
+    fn a_stopped_node_without_a_vote_stays_when_another_member_gets_its_address() {
+        let mut addresses = Addresses::default();
+        for (node, address, since_ms) in [(4, "a:1", 1), (5, "b:1", 2), (5, "a:1", 3)] {
+            addresses.learn(NodeId(node), Place { address: address.into(), since_ms });
+        }
+        assert_eq!(addresses.of(NodeId(4)), None);
+        assert!(!seems_gone(NodeId(4), false, &addresses));
+        assert!(seems_gone(NodeId(6), false, &addresses), "it never joined");
+        assert!(!seems_gone(NodeId(6), true, &addresses));
+        addresses.learn(NodeId(7), Place { address: "a:1".into(), since_ms: 4 });
+        assert!(seems_gone(NodeId(5), true, &addresses), "a new node has its place");
+    }
 
     #[test]
     fn the_time_for_which_an_address_is_taken_begins_anew_after_a_claim() {
