@@ -180,9 +180,13 @@ impl Options {
     }
 
     /// Sets the whole layout of tables, so call it before [`Options::compression`] and
-    /// [`Options::large_values`].
+    /// [`Options::large_values`]. The sizes of blocks count up to 16 MiB.
     pub fn table(mut self, table: TableOptions) -> Options {
-        self.table = table;
+        self.table = TableOptions {
+            block_bytes: table.block_bytes.min(BLOCK_BYTES_MAX),
+            index_block_bytes: table.index_block_bytes.min(BLOCK_BYTES_MAX),
+            ..table
+        };
         self
     }
 
@@ -350,6 +354,9 @@ impl Options {
 const BYTES_MAX: u64 = 1 << 40;
 const COUNT_MAX: u64 = 1 << 16;
 
+/// A block is built in memory and never divided, and one above 1 GiB could not be read.
+const BLOCK_BYTES_MAX: usize = 16 << 20;
+
 /// Replaces numbers that stand for "no limit" by some that can be calculated with.
 fn within_bounds(set: CompactionOptions) -> CompactionOptions {
     CompactionOptions {
@@ -359,12 +366,12 @@ fn within_bounds(set: CompactionOptions) -> CompactionOptions {
         small_values_bytes: set.small_values_bytes.min(BYTES_MAX),
         multiplier: set.multiplier.min(COUNT_MAX),
         l0_share_percent: set.l0_share_percent.min(COUNT_MAX),
-        l0_runs_max: set.l0_runs_max.min(COUNT_MAX as usize),
+        l0_runs_max: set.l0_runs_max.clamp(2, COUNT_MAX as usize),
         l0_pieces: set.l0_pieces.min(COUNT_MAX),
         garbage_percent: set.garbage_percent.min(COUNT_MAX),
         values_garbage_percent: set.values_garbage_percent.min(COUNT_MAX),
         grandparent_tables_max: set.grandparent_tables_max.min(COUNT_MAX),
-        tiered_runs_max: set.tiered_runs_max.min(COUNT_MAX as usize),
+        tiered_runs_max: set.tiered_runs_max.clamp(2, COUNT_MAX as usize),
         tiered_space_percent: set.tiered_space_percent.min(COUNT_MAX),
         ..set
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use env::{ManualClock, SimDisk};
-use holm::{CompactionOptions, Environment, KeyspaceOptions, Options};
+use holm::{CompactionOptions, Environment, KeyspaceOptions, Options, TableOptions};
 
 /// Writes, flushes and compacts a leveled keyspace and a tiered one, and reads them.
 fn check(options: Options, what: &str) {
@@ -21,6 +21,7 @@ fn check(options: Options, what: &str) {
         db.maintain();
     }
     db.compact().unwrap();
+    assert_eq!(db.stats().engine.debt_bytes, 0, "{what}: writers would be slowed for good");
     for keyspace in &keyspaces {
         assert_eq!(db.get(keyspace, [7]).unwrap().unwrap()[..], [3; 1200], "{what}");
     }
@@ -52,6 +53,18 @@ fn a_database_works_with_each_option_at_either_end() {
             set(&mut compaction, end);
             eprintln!("field {number} is {end}");
             check(small().compaction(compaction), &format!("field {number} is {end}"));
+        }
+        let fields: [fn(&mut TableOptions, u64); 5] = [
+            |it, to| it.block_bytes = to as usize,
+            |it, to| it.index_block_bytes = to as usize,
+            |it, to| it.restart_interval = to as usize,
+            |it, to| it.filter_bits_per_key = to as usize,
+            |it, to| it.value_file_bytes = to,
+        ];
+        for (number, set) in fields.iter().enumerate() {
+            let mut table = TableOptions::default();
+            set(&mut table, end);
+            check(small().table(table), &format!("field {number} of tables is {end}"));
         }
         check(small().memtable_bytes(end as usize), "memtables");
         check(small().log_bytes(end), "the log");

@@ -105,8 +105,8 @@ impl Memtable {
         due
     }
 
-    /// Cuts off the versions behind the newest one at or below the watermark, if that is one of the
-    /// first `steps`.
+    /// Cuts off the versions behind the newest one at or below the watermark, if that is found
+    /// within `steps`.
     pub(super) fn trim<'g>(
         &self,
         entry: EntryRef<'g>,
@@ -116,11 +116,10 @@ impl Memtable {
     ) -> Option<VersionRef<'g>> {
         let mut version = entry.head();
         for _ in 0..steps {
-            let next = version.next()?;
             if version.ts() <= watermark {
-                return entry.cut_after(version, lock);
+                return version.next().and_then(|_| entry.cut_after(version, lock));
             }
-            version = next;
+            version = version.towards(watermark)?;
         }
         None
     }
@@ -152,12 +151,7 @@ impl Memtable {
     /// Returns the watermark at which the chain has something to collect: the timestamp of the
     /// second oldest version, or of a tombstone that is the only version.
     fn next_due(&self, head: VersionRef<'_>) -> Option<Timestamp> {
-        let mut version = head;
-        let mut due = self.is_collectable_tombstone(head).then(|| head.ts());
-        while let Some(next) = version.next() {
-            due = Some(version.ts());
-            version = next;
-        }
-        due
+        let due = head.way_to_second_oldest().last();
+        due.or_else(|| self.is_collectable_tombstone(head).then_some(head)).map(VersionRef::ts)
     }
 }

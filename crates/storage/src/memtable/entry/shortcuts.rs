@@ -42,6 +42,15 @@ impl<'g> VersionRef<'g> {
         self.shortcut().filter(|end| end.ts() >= ts).or_else(|| self.next())
     }
 
+    /// Returns some versions from this one on, which end with the second oldest; none if this is
+    /// the oldest.
+    pub(in crate::memtable) fn way_to_second_oldest(self) -> impl Iterator<Item = VersionRef<'g>> {
+        let has_next = |version: &VersionRef<'g>| version.next().is_some();
+        std::iter::successors(Some(self).filter(has_next), move |version| {
+            version.shortcut().filter(has_next).or_else(|| version.next().filter(has_next))
+        })
+    }
+
     /// Sets the shortcut of a version that is about to be put before `head`.
     pub(super) fn aim_shortcut(self, head: VersionRef<'g>, _lock: &MutexGuard<'_, ()>) {
         let Some(link) = self.shortcut_link() else { return };

@@ -21,6 +21,11 @@ fn an_old_version_is_found_in_a_few_steps() {
             let way = std::iter::successors(Some(entry.head()), |it| it.towards(wanted));
             assert!(way.take(200).any(|version| version.ts() == wanted), "{wanted}");
         }
+        // Each collection has gone through all versions, while writers of the key waited.
+        let due = entry.head().way_to_second_oldest().take(200).last();
+        assert_eq!(due.map(|version| version.ts()), Some(ts(floor + 1)));
+        let lock = entry.lock();
+        assert_eq!(table.retire_tail(table.trim(entry, 200, ts(floor + 3), &lock)), 3);
     }
 }
 
