@@ -377,6 +377,14 @@ impl Store {
 }
 
 impl Keyspace {
+    /// Returns the number by which files know it.
+    pub(crate) fn number(&self) -> u32 {
+        match self {
+            Keyspace::Directory(keyspace) => keyspace.id(),
+            Keyspace::Server(keyspace) => keyspace.number(),
+        }
+    }
+
     /// Returns the number of its buckets; `None` if it is in order.
     pub(crate) fn buckets(&self) -> Option<u32> {
         match self {

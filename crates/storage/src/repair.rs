@@ -31,7 +31,7 @@
 //! # A crash in the middle
 //! 1. The current files are hard-linked into a folder `damaged-<n>`, or copied there if they may
 //!    change, durably.
-//! 2. New tables are written and synced. They are orphans until
+//! 2. New tables are written and synced. They are orphans, which a failure removes, until
 //! 3. the manifest is switched to them. From here on no older file is needed.
 //! 4. A new, empty segment is prepared at the log's new start, and the old ones are removed.
 //!
@@ -195,7 +195,7 @@ struct Salvage {
     format_is_damaged: bool,
     retention_is_damaged: bool,
     loses_past: bool,
-    /// The number of versions that the plan keeps of the tables that the manifest names.
+    /// The number of versions that the plan keeps of the tables.
     kept_in_tables: u64,
     tables: Tables,
     values: Values,
@@ -234,7 +234,8 @@ impl Salvage {
                 return Err(Error::NotADatabase { path: path.to_path_buf(), what });
             }
         };
-        let (mut loses_past, mut kept_in_tables) = (true, 0);
+        let mut loses_past = true;
+        let kept_in_tables;
         let (tables, values, log) = match manifest {
             Some((state, _)) => {
                 // `state.last_ts` may be a watermark that has passed commits of the log.
@@ -278,6 +279,7 @@ impl Salvage {
                 let there = there.into_iter().map(|number| (number, None));
                 let values = Values::read(disk, &folder, there, &mut plan)?;
                 let tables = Tables::all(&**disk, &folder, &values, &mut plan)?;
+                kept_in_tables = plan.kept_versions;
                 let in_tables = plan.last_ts;
                 let later =
                     wal::behind_flushed_damage(&**disk, &wal_folder, id.0, start, in_tables)?;
@@ -345,11 +347,8 @@ impl Salvage {
                 let mut edit = tables::rewrite(&mut new, broken, &self.values)?;
                 edit.removed.extend(lost);
                 let stay = state.tables.values().filter(|it| !edit.removed.contains(&it.number));
-                if stay.chain(&edit.added).map(|it| it.entries).sum::<u64>() < self.kept_in_tables {
-                    let what = "what could be read a moment ago cannot now: nothing was changed; \
-                                copy the directory to another disk, and repair it there";
-                    return Err(Error::io(path, "read")(std::io::Error::other(what)));
-                }
+                let read = stay.chain(&edit.added).map(|it| it.entries).sum();
+                check_all_are_read(path, read, self.kept_in_tables)?;
                 edit.gc_watermark = self.loses_past.then_some(last_ts.max(state.gc_watermark));
                 let shape = tables::shape_of(state);
                 let of_log = self.log.write(&mut new, &shape, limits)?;
@@ -370,7 +369,10 @@ impl Salvage {
                 let numbers = self.values.numbers().map(|number| (number, None));
                 let numbers = numbers.chain(new_values);
                 let values = Values::read(disk, &folder, numbers, &mut RepairPlan::default())?;
-                let mut edit = merge::into_one_run(disk, &mut new, &all, &values, last_ts, limits)?;
+                let (mut edit, read) =
+                    merge::into_one_run(disk, &mut new, &all, &values, last_ts, limits)?;
+                let in_log: u64 = of_log.added.iter().map(|it| it.entries).sum();
+                check_all_are_read(path, read, self.kept_in_tables + in_log)?;
                 edit.gc_watermark = Some(last_ts);
                 (ManifestState::default(), edit)
             }
@@ -386,6 +388,8 @@ impl Salvage {
         edit.log_index = Some(self.log.last_index.max(state.log_index));
         edit.next_file_number = Some(new.next_number());
         state.apply(&edit);
+        // Even if it fails, the new manifest may be in force.
+        new.keep();
         Manifest::replace(disk.clone(), path, self.id, state)?;
         if self.format_is_damaged {
             directory::write_format(&**disk, path, self.id)?;
@@ -394,6 +398,31 @@ impl Salvage {
             retention::write(&**disk, path, None)?;
         }
         self.log.begin_anew(&**disk)
+    }
+}
+
+/// What helps if a disk fails while it is read.
+const COPY_IT: &str =
+    "nothing was changed; copy the directory to another disk, and repair it there";
+
+/// Fails if fewer versions were read for the repair than for its plan.
+fn check_all_are_read(path: &Path, read: u64, planned: u64) -> Result<()> {
+    if read >= planned {
+        return Ok(());
+    }
+    let what = format!("what could be read a moment ago cannot now: {COPY_IT}");
+    Err(Error::io(path, "read")(std::io::Error::other(what)))
+}
+
+/// Adds what to do to a failed read that the repair cannot go around. All of a table or of the rest
+/// of the log would be given up, perhaps for a fault that passes.
+fn with_advice(error: Error) -> Error {
+    match error {
+        Error::Io { path, action: action @ "read", source } => {
+            let what = format!("{source}: {COPY_IT}; `ddrescue` copies files with bad sectors");
+            Error::Io { path, action, source: std::io::Error::new(source.kind(), what) }
+        }
+        other => other,
     }
 }
 
@@ -407,7 +436,7 @@ fn salvage(disk: &Arc<dyn Disk>, path: &Path) -> Result<Salvage> {
     };
     match is_refused && disk.exists(&node).map_err(Error::io(&node, "look for"))? {
         true => Err(Error::NotADatabase { path: path.to_path_buf(), what: NODE_ONLY.into() }),
-        false => read,
+        false => read.map_err(with_advice),
     }
 }
 

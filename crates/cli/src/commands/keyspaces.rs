@@ -55,7 +55,11 @@ fn list(context: &mut Context, at: Option<When>) -> Result {
             continue;
         }
         match is_json {
-            true => context.output.json(&json!({ "keyspace": name, "has_rows": has_rows }))?,
+            true => {
+                let number = db.find_keyspace(&name)?.map(|keyspace| keyspace.number());
+                let row = json!({ "keyspace": name, "has_rows": has_rows, "number": number });
+                context.output.json(&row)?;
+            }
             false => context.output.line(&name)?,
         }
     }

@@ -26,6 +26,7 @@ use crate::version::LEVELS;
 
 /// Writes the intact entries of the tables to new ones of the last level. Of each key only the
 /// version visible at the watermark is kept, because older timestamps can no longer be read.
+/// Also returns how many entries were intact.
 pub(super) fn into_one_run(
     disk: &Arc<dyn Disk>,
     new: &mut NewTables<'_>,
@@ -33,7 +34,7 @@ pub(super) fn into_one_run(
     values: &Values,
     watermark: Timestamp,
     limits: Limits,
-) -> Result<Edit> {
+) -> Result<(Edit, u64)> {
     let mut waiting: Vec<&TableMeta> = tables.iter().filter(|it| it.bounds.is_some()).collect();
     // The table with the smallest key is last, and is opened next.
     waiting.sort_by(|a, b| b.first_key().cmp(a.first_key()));
@@ -46,6 +47,7 @@ pub(super) fn into_one_run(
         added: Vec::new(),
     };
     let mut last: Option<(Vec<u8>, Timestamp)> = None;
+    let mut intact = 0;
     loop {
         let mut first = first_of(&open);
         while let Some(next) = waiting.last()
@@ -67,6 +69,9 @@ pub(super) fn into_one_run(
             let is_new = last.as_ref().is_none_or(|(key, ts)| key != entry.key || *ts != entry.ts);
             if is_new && writer.add(new, entry)? {
                 last = Some((entry.key.to_vec(), entry.ts));
+                intact += 1;
+            } else if !is_new && !values.is_lost(entry.key, entry.value) {
+                intact += 1;
             }
         }
         if !open[at].entries.next()? {
@@ -77,7 +82,7 @@ pub(super) fn into_one_run(
     let mut added_values: Vec<_> = values.whole().collect();
     added_values.extend(writer.saver.finish()?);
     // Files without references are left out when the edit is applied.
-    Ok(Edit { added: writer.added, added_values, ..Edit::default() })
+    Ok((Edit { added: writer.added, added_values, ..Edit::default() }, intact))
 }
 
 /// An open table, positioned on an entry.

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base::{Timestamp, text};
-use bytes::Bytes;
+use base::{KeyspaceId, Timestamp, text};
 use env::{Disk, OpenMode};
 
 use super::values::{Saver, Values};
@@ -12,12 +11,15 @@ use super::{RepairPlan, tolerate};
 use crate::compaction::{Shape, TreeShape};
 use crate::directory::{self, FileId, FileKind, FileName, NewFile, table_name};
 use crate::manifest::{Edit, ManifestState, TableMeta};
-use crate::table::{Gap, Table, TableBuilder, TableOptions, TableSummary, WholeEntries};
+use crate::table::{Table, TableBuilder, TableOptions, TableSummary, WholeEntries};
 use crate::version::{Style, TreeId};
 use crate::{Error, Result};
 
 /// Number of damages of one table that are listed. Further ones say little more about the disk.
 const DAMAGES_TOLD_MAX: usize = 10;
+
+/// What a lost version means beside its own loss.
+const COME_BACK: &str = "older values and deleted keys may come back";
 
 /// The tables that were found.
 pub(super) enum Tables {
@@ -48,10 +50,11 @@ impl Tables {
                 .and_then(|table| meta.check(&table).map(|()| table));
             let Some(table) = tolerate(plan, opened)? else {
                 plan.losses.push(format!(
-                    "table {}: {} of keys, all that it held of {}",
+                    "table {}: {} of keys, all that it held of {}, {}; {COME_BACK}",
                     meta.number,
                     text::count(meta.entries, "version"),
-                    place_of(meta)
+                    place_of(meta),
+                    range_text(Some(meta.first_key()), Some(meta.last_key()))
                 ));
                 lost.push(meta.number);
                 continue;
@@ -149,9 +152,12 @@ fn is_whole(table: Table, plan: &mut RepairPlan) -> Result<bool> {
     plan.kept_versions += kept;
     if kept < entries {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        let places: Vec<String> = gaps.iter().map(gap_text).collect();
+        let places: Vec<String> = gaps
+            .iter()
+            .map(|gap| range_text(gap.after.as_deref(), gap.before.as_deref()))
+            .collect();
         plan.losses.push(format!(
-            "table {}: {} of {} of keys, {}; older values may come back",
+            "table {}: {} of {} of keys, {}; {COME_BACK}",
             name.trim_start_matches('0'),
             entries - kept,
             text::count(entries, "version"),
@@ -161,12 +167,22 @@ fn is_whole(table: Table, plan: &mut RepairPlan) -> Result<bool> {
     Ok(false)
 }
 
-fn gap_text(gap: &Gap) -> String {
-    let key = |key: &Option<Bytes>, end: &str| match key {
-        Some(key) => text::escape_short(base::key::decode(key).map_or(key, |(_, k)| k), 40),
+/// Says where in a table something is lost. A table may have keys of many keyspaces.
+fn range_text(from: Option<&[u8]>, to: Option<&[u8]>) -> String {
+    let show = |key: Option<&[u8]>, end: &str| match key.map(|key| (key, base::key::decode(key))) {
+        Some((_, Some((KeyspaceId(0), key)))) => {
+            format!("{} of the catalogue", text::escape_short(key, 40))
+        }
+        Some((_, Some((keyspace, key)))) => {
+            format!("{} of keyspace {}", text::escape_short(key, 40), keyspace.0)
+        }
+        Some((key, None)) => text::escape_short(key, 40),
         None => end.to_string(),
     };
-    format!("between {} and {}", key(&gap.after, "its first key"), key(&gap.before, "its last key"))
+    let [first, last] = [from, to].map(|key| Some(base::key::decode(key?)?.0.0));
+    let has_others = first.zip(last).is_some_and(|(first, last)| last.saturating_sub(first) > 1);
+    let others = if has_others { ", with all keyspaces in between" } else { "" };
+    format!("between {} and {}{others}", show(from, "its first key"), show(to, "its last key"))
 }
 
 fn place_of(meta: &TableMeta) -> String {
@@ -220,11 +236,20 @@ pub(super) fn rewrite(
     Ok(edit)
 }
 
-/// Creates the files of new tables and values.
+/// Creates the files of new tables and values, and removes them unless they are kept. The next
+/// repair might take them for data, and lack their space.
 pub(super) struct NewTables<'a> {
     pub(super) disk: &'a dyn Disk,
     folder: PathBuf,
     next: u64,
+    created: Vec<PathBuf>,
+}
+
+impl Drop for NewTables<'_> {
+    fn drop(&mut self) {
+        // The disk may have failed altogether.
+        self.created.iter().for_each(|path| _ = self.disk.remove(path));
+    }
 }
 
 impl NewTables<'_> {
@@ -240,7 +265,7 @@ impl NewTables<'_> {
             Tables::Named { state, .. } => state.next_file_number,
             Tables::All(_) => 1,
         };
-        Ok(NewTables { disk, folder, next: above.max(named) })
+        Ok(NewTables { disk, folder, next: above.max(named), created: Vec::new() })
     }
 
     pub(super) fn path(&self, number: u64) -> PathBuf {
@@ -268,7 +293,13 @@ impl NewTables<'_> {
         let path = self.folder.join(FileId { kind, number }.name());
         let file = self.disk.open(&path, OpenMode::CreateNew);
         let file = file.map_err(Error::io(&path, "create"))?;
+        self.created.push(path.clone());
         Ok(NewFile { number, file, path })
+    }
+
+    /// Leaves the files where they are.
+    pub(super) fn keep(mut self) {
+        self.created.clear();
     }
 
     /// Makes the names of all new tables durable.
@@ -288,4 +319,18 @@ pub(super) fn numbers(disk: &dyn Disk, folder: &Path, kind: FileKind) -> Result<
     let mut numbers: Vec<u64> = numbers.collect();
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It said "between z and a", and nothing of the keyspace that was gone.
+    #[test]
+    fn a_loss_names_its_keyspaces() {
+        let [z, a] = [(2, b"z"), (4, b"a")].map(|(number, key)| KeyspaceId(number).encode(key));
+        let all = "between z of keyspace 2 and a of keyspace 4, with all keyspaces in between";
+        assert_eq!(range_text(Some(&z), Some(&a)), all);
+        assert_eq!(range_text(None, Some(&a)), "between its first key and a of keyspace 4");
+    }
 }

@@ -539,6 +539,7 @@ fn a_missing_table_is_all_that_is_lost() {
         damaged.disk.remove(&path().join(TABLES_FOLDER).join(table_name(meta.number))).unwrap();
         let plan = damaged.repair();
         assert!(plan.losses.len() == 2 && plan.losses[0].contains("all that it held"), "{plan:?}");
+        assert!(plan.losses[0].ends_with("deleted keys may come back"), "{plan:?}");
         let found = damaged.found();
         for (key, value) in rows {
             if !meta.overlaps(key, key) {

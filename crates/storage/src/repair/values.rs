@@ -116,6 +116,11 @@ impl Values {
         Ok(true)
     }
 
+    /// Returns true if a value is in a file, and cannot be read there.
+    pub(super) fn is_lost(&self, key: &[u8], value: Stored<'_>) -> bool {
+        apart(value, key).is_some_and(|(key, handle)| self.fate(key, handle) == Fate::Lost)
+    }
+
     fn fate(&self, key: &[u8], handle: ValueHandle) -> Fate {
         if self.is_whole(handle.file) {
             return Fate::Stays;

@@ -89,6 +89,6 @@ pub(crate) use position::common_prefix;
 pub use properties::{TableBounds, TableProperties};
 pub(crate) use reader::at as flaw_at;
 pub use reader::{Found, Located, Table, TableContext};
-pub(crate) use salvage::{Gap, WholeEntries, is_damage, try_hard};
+pub(crate) use salvage::{WholeEntries, is_damage, try_hard};
 pub use stats::{TableCounts, TableStats};
 pub use verify::Verified;

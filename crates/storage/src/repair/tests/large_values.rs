@@ -101,6 +101,25 @@ fn a_repair_fails_if_it_cannot_read_what_its_plan_keeps() {
     assert_eq!(keys_in(&disk).len(), 599);
 }
 
+/// It ended as planned, without those rows. And what a failed one had written stayed.
+#[test]
+fn so_does_one_without_a_manifest_and_it_leaves_nothing_behind() {
+    for ending in [".values", ".table"] {
+        let disk = database_of_values();
+        let file = file_of(&disk, ending);
+        disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+        let (shared, before): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), disk.files());
+        let salvage = Salvage::read(&shared, &path()).unwrap();
+        disk.flip_bit(&file, 100, 1).unwrap();
+        let failed = salvage.write(&shared, &path(), Limits::DEFAULT).unwrap_err().to_string();
+        assert!(failed.contains("a moment ago"), "{failed}");
+        assert_eq!(disk.files(), before);
+        disk.flip_bit(&file, 100, 1).unwrap();
+        apply(&shared, &path(), "a test").unwrap();
+        assert_eq!(keys_in(&disk).len(), 600);
+    }
+}
+
 #[test]
 fn a_value_file_that_is_missing_loses_what_it_held() {
     let disk = database_of_values();
