@@ -71,6 +71,8 @@ pub(crate) struct Inner {
     pub(super) damage: RwLock<Option<String>>,
     /// True once this opening has given up the versions past the retention.
     pub(super) has_collected: AtomicBool,
+    /// The elapsed time at which all commits were last known to be durable, in milliseconds.
+    pub(super) synced_ms: AtomicU64,
     /// False until the opening has read the holds, and once the database is closed.
     pub(super) compacts_at_close: AtomicBool,
     /// True once compactions must stop.
@@ -127,6 +129,7 @@ impl Inner {
             compaction_error: RwLock::default(),
             damage: RwLock::default(),
             has_collected: AtomicBool::new(false),
+            synced_ms: AtomicU64::new(environment.clock.passed_ms()),
             compacts_at_close: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_part: false,

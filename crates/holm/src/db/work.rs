@@ -4,6 +4,7 @@
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
 
 use base::Timestamp;
 use storage::compaction::Progress;
@@ -14,6 +15,9 @@ use super::Inner;
 
 /// Bytes that a closing database may read for compactions, unless it has too many runs.
 const CLOSING_BYTES: u64 = 32 << 20;
+
+/// Half of the shortest retention of a server. A shorter one does not bring more syncs.
+const SYNC_EVERY_MIN: Duration = Duration::from_secs(30);
 
 impl Inner {
     /// Writes commits to the disk if no thread waits for them, and prepares the log's next segment.
@@ -99,9 +103,25 @@ impl Inner {
         // This also detects changes of the system's clock.
         let keep_from = self.keep_from().min(self.shard.visible());
         self.save_clock();
+        self.sync_old_commits();
         self.holds.collect(keep_from, self.clock.hold_ms(), |keep_from| {
             self.shard.collect(keep_from);
         });
+    }
+
+    /// Makes commits durable before the retention has passed them. The manifest records how far
+    /// that is, and after a crash that moment would count as present although it is lost.
+    fn sync_old_commits(&self) {
+        let every = (self.options.retention / 2).max(SYNC_EVERY_MIN);
+        let (log, now_ms) = (self.shard.log(), self.environment.clock.passed_ms());
+        let since =
+            Duration::from_millis(now_ms.saturating_sub(self.synced_ms.load(Ordering::Relaxed)));
+        if self.owns_engine && since >= every {
+            // A failure ends the log, or it waits for space: the next commit reports either.
+            if log.end() <= log.confirmed() || self.shard.sync().is_ok() {
+                self.synced_ms.store(now_ms, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Compacts if this opening has added runs to too many, and was too short for the background.

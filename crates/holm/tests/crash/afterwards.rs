@@ -296,6 +296,19 @@ fn a_repair_names_a_timestamp_before_the_commits_that_it_loses() {
     assert!(db.watch(&rows, .., WatchFrom::After(last)).is_err());
 }
 
+/// The manifest had its timestamp, so a transaction that had read it could commit without it.
+#[test]
+fn a_commit_that_the_retention_has_passed_is_durable() {
+    let (disk, clock, db) = new(&Options::new().durability(holm::Durability::None));
+    let rows = db.keyspace("rows").unwrap();
+    let last = db.put(&rows, "a", "1").unwrap();
+    clock.advance(3_600_000);
+    db.maintain();
+    assert_eq!(db.stats().engine.oldest_readable, last);
+    let db = open(&disk.crash(env::CrashMode::LoseUnsynced), &clock, &Options::new()).unwrap();
+    assert_eq!(db.get(&db.keyspace("rows").unwrap(), "a").unwrap().unwrap(), "1");
+}
+
 /// Its last file stayed, so the directory counted as a damaged database.
 #[test]
 fn a_checkpoint_that_has_failed_can_be_made_again() {
