@@ -184,6 +184,12 @@ impl Watch {
     pub fn needs_history(&self) -> bool {
         self.core.needs_history()
     }
+
+    /// Has it refuse a bulk load as soon as it has read so many bytes of its keys and values.
+    #[doc(hidden)]
+    pub fn limit_loads(&mut self, bytes_max: usize) {
+        self.core.limit_loads(bytes_max);
+    }
 }
 
 /// The changes of a watch; see [`Watch::changes`].

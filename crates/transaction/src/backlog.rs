@@ -103,8 +103,9 @@ impl Backlog {
         self.notes.front().map(|note| note.ts)
     }
 
-    /// Takes the oldest commit. After an error it is still there.
-    pub(crate) fn take(&mut self) -> Result<Option<ChangeSet>> {
+    /// Takes the oldest commit, unless its keys and values are more than `bytes_max`. After an
+    /// error it is still there.
+    pub(crate) fn take(&mut self, bytes_max: usize) -> Result<Option<ChangeSet>> {
         let Some(ts) = self.oldest() else { return Ok(None) };
         let (mut changes, mut bytes) = (Vec::new(), 0);
         for note in self.notes.iter().take_while(|note| note.ts == ts) {
@@ -118,11 +119,14 @@ impl Backlog {
                 _ => Some(Bytes::copy_from_slice(kept)),
             };
             let key = Bytes::copy_from_slice(&key[prefix_len(key)..]);
-            bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + CHANGE_BYTES;
-            if bytes > COMMIT_BYTES_MAX {
-                return Err(too_large_to_watch(bytes, COMMIT_BYTES_MAX));
-            }
+            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             changes.push(Change { key, value });
+            let memory = bytes + changes.len() * CHANGE_BYTES;
+            if bytes > bytes_max {
+                return Err(too_large_to_watch(bytes, bytes_max));
+            } else if memory > COMMIT_BYTES_MAX {
+                return Err(too_large_to_watch(memory, COMMIT_BYTES_MAX));
+            }
         }
         self.notes.drain(..changes.len());
         if self.notes.is_empty() {

@@ -56,6 +56,7 @@ pub struct Watch {
     position: Timestamp,
     /// Read from the history, not yet delivered.
     backlog: Backlog,
+    load_bytes_max: usize,
     /// A later position, and how far the log has to be confirmed before no crash takes it back.
     unconfirmed: Option<(Timestamp, Lsn)>,
 }
@@ -93,8 +94,8 @@ impl Watch {
         let queue = Arc::new(WatchQueue::new(range, user_keys, pin.clone(), room));
         let (told, visible) = shard.sequencer().watch(queue.clone());
         let position = after.unwrap_or(visible);
-        let (backlog, unconfirmed) = (Backlog::default(), None);
-        let watch = Watch { shard: shard.clone(), queue, position, backlog, unconfirmed };
+        let (shard, backlog, load_bytes_max) = (shard.clone(), Backlog::default(), usize::MAX);
+        let watch = Watch { shard, queue, position, backlog, load_bytes_max, unconfirmed: None };
         let through = if cfg!(mutant = "watches_skip_held_commits") { told } else { visible };
         watch.leave_for_later(&pin, through);
         Ok(watch)
@@ -127,6 +128,11 @@ impl Watch {
     /// read when it is taken.
     pub fn found_in_history(&self) -> Option<Timestamp> {
         self.backlog.oldest()
+    }
+
+    /// Has it refuse a bulk load as soon as it has read so many bytes of its keys and values.
+    pub fn limit_loads(&mut self, bytes_max: usize) {
+        self.load_bytes_max = bytes_max;
     }
 
     /// Returns a handle that ends the feed from another thread.
@@ -210,7 +216,7 @@ impl Watch {
 
     fn take(&mut self, may_wait: bool) -> Result<Option<ChangeSet>> {
         loop {
-            if let Some(set) = self.backlog.take()? {
+            if let Some(set) = self.backlog.take(self.load_bytes_max)? {
                 return Ok(Some(set));
             }
             let mut waiting = lock(&self.queue.waiting);

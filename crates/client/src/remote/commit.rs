@@ -142,10 +142,7 @@ impl Remote {
         let status = status?;
         Ok(match status.state() {
             State::Open => None,
-            State::Committed => {
-                self.heard(status.commit_ts);
-                Some(Outcome::Committed(Timestamp::from_raw(status.commit_ts)))
-            }
+            State::Committed => Some(Outcome::Committed(self.heard_of_past(status.commit_ts))),
             State::Aborted => Some(Outcome::Aborted),
         })
     }

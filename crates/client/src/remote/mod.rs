@@ -355,7 +355,7 @@ impl Remote {
                 }
             };
             let response = pending.end(response)?;
-            self.heard(response.ts);
+            self.heard_of_past(response.ts);
             Ok(response)
         })
     }
@@ -370,8 +370,14 @@ impl Remote {
 
     /// Records a timestamp that a server has just reached, and returns it.
     pub(crate) fn heard(&self, raw: u64) -> Timestamp {
-        self.newest.fetch_max(raw, Ordering::Relaxed);
+        let ts = self.heard_of_past(raw);
         self.heard_ms.store(self.began.elapsed().as_millis() as u64, Ordering::Relaxed);
+        ts
+    }
+
+    /// The same for one that it may have reached long ago, such as that of a watch that is behind.
+    pub(crate) fn heard_of_past(&self, raw: u64) -> Timestamp {
+        self.newest.fetch_max(raw, Ordering::Relaxed);
         self.note_seen(Timestamp::from_raw(raw))
     }
 

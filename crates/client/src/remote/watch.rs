@@ -216,6 +216,22 @@ mod tests {
     use crate::Options;
     use crate::remote::tests::{serve, stop_clock};
 
+    /// While a watch caught up, new names were as old as its changes.
+    #[tokio::test]
+    async fn a_change_says_nothing_of_the_present() {
+        let (server, remote) = serve(Options::new()).await;
+        let db = Options::new().open(&format!("holm://{}", server.address())).await.unwrap();
+        let (rows, keys) = (db.keyspace("k").await.unwrap(), remote.keyspace("k", None).await);
+        let old = db.put(&rows, "a", "1").await.unwrap();
+        let last = db.put(&rows, "a", "2").await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(3600)).await;
+        tokio::time::resume();
+        let from = WatchFrom::After(old);
+        Watch::begin(remote.clone(), keys.unwrap(), KeyRange::all(), from).await.unwrap();
+        assert!(remote.new_name().await.unwrap().start >= last);
+    }
+
     #[tokio::test]
     async fn some_watches_that_wait_for_much_data_get_a_wide_window_and_each_change_once() {
         let (server, remote) = serve(Options::new()).await;

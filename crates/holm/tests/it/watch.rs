@@ -141,6 +141,42 @@ fn who_polls_is_woken_by_a_change_to_the_range_and_by_no_other() {
     assert!(watch.poll_change(&mut cx).is_pending());
 }
 
+/// A server read 2 GiB of it for each watch, and refused it then.
+#[test]
+fn a_load_above_the_limit_of_a_watch_is_not_read_to_its_end() {
+    let db = Place::simulated().open(options());
+    let space = db.keyspace("things").unwrap();
+    let mut watch = db.watch(&space, .., WatchFrom::Now).unwrap();
+    let mut load = db.bulk_load(&space);
+    (0..100u8).for_each(|key| load.add([key], [7; 999]).unwrap());
+    load.finish().unwrap();
+    watch.limit_loads(5500);
+    let refused = watch.try_next().unwrap_err();
+    assert!(matches!(refused, holm::Error::TooLarge { bytes: 6000, .. }), "{refused}");
+    watch.limit_loads(100_000);
+    assert_eq!(watch.try_next().unwrap().unwrap().changes.len(), 100);
+}
+
+/// It was called under the lock of all commits.
+#[test]
+fn a_waker_may_use_the_database() {
+    struct Writes(holm::Db);
+
+    impl Wake for Writes {
+        fn wake(self: Arc<Writes>) {
+            self.0.put(&self.0.keyspace("things").unwrap(), "woken", "1").unwrap();
+        }
+    }
+
+    let db = Place::simulated().open(options().durability(holm::Durability::None));
+    let space = db.keyspace("things").unwrap();
+    let mut watch = db.watch(&space, KeyRange::prefix(b"a"), WatchFrom::Now).unwrap();
+    let waker = Waker::from(Arc::new(Writes(db.clone())));
+    assert!(watch.poll_change(&mut Context::from_waker(&waker)).is_pending());
+    db.put(&space, "a", "1").unwrap();
+    assert!(db.get(&space, "woken").unwrap().is_some());
+}
+
 #[test]
 fn a_quiet_watch_moves_on_and_skips_nothing() {
     let db = Place::simulated().open(options());

@@ -195,7 +195,9 @@ impl Source {
     fn open(&self, after: Option<Timestamp>) -> Result<Watch> {
         let from = after.map_or(WatchFrom::Now, WatchFrom::After);
         let room = Room::share(self.shards, Some(self.spare.clone()));
-        self.db.watch_part(&self.keyspace, self.range.clone(), from, room)
+        let mut watch = self.db.watch_part(&self.keyspace, self.range.clone(), from, room)?;
+        watch.limit_loads(MESSAGE_BYTES_MAX);
+        Ok(watch)
     }
 }
 

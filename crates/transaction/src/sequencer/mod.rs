@@ -265,8 +265,8 @@ impl Sequencer {
         let visible = self.visible();
         if !order.watches.is_empty() {
             let push = |watch: &WatchQueue| {
-                watch
-                    .push(shown.clone(), !ended.is_empty(), || order.promises.safe(watch, visible));
+                let safe = || order.promises.safe(watch, visible);
+                free.extend(watch.push(shown.clone(), !ended.is_empty(), safe));
             };
             let writes = shown.clone().map(|commit| &commit.writes).chain(&ended);
             match shown.clone().any(|commit| commit.loaded.is_some()) {
@@ -355,10 +355,8 @@ impl Sequencer {
         self.moved.notify_all();
         let hidden = order.commits.range(order.shown..).map(|listed| listed.commit.clone());
         let hidden: Vec<Arc<Commit>> = hidden.collect();
-        for watch in order.watches.iter() {
-            watch.fail();
-        }
         let mut waiting = order.promises.take_waiting();
+        waiting.extend(order.watches.iter().filter_map(WatchQueue::fail));
         waiting.extend(order.waiting.drain(..).map(|(_, waker)| waker));
         drop(order);
         waiting.into_iter().for_each(Waker::wake);
@@ -390,6 +388,7 @@ impl Sequencer {
     pub(crate) fn watch(&self, watch: Arc<WatchQueue>) -> (Timestamp, Timestamp) {
         let mut order = lock(&self.order);
         if order.failed {
+            // No task waits for it yet.
             watch.fail();
         }
         let visible = self.visible();

@@ -189,20 +189,21 @@ impl WatchQueue {
     }
 
     /// Queues commits that have become visible. `safe` returns the timestamp above which promises
-    /// hold commits back now; `has_ended` says that one of the commits has ended a promise.
+    /// hold commits back now; `has_ended` says that one of the commits has ended a promise. Returns
+    /// the task to wake once the sequencer is unlocked.
     pub(crate) fn push<'c>(
         &self,
         commits: impl Iterator<Item = &'c Arc<Commit>>,
         has_ended: bool,
         safe: impl FnOnce() -> Option<Timestamp>,
-    ) {
+    ) -> Option<Waker> {
         let is_loaded = |commit: &Commit| {
             commit.loaded.as_ref().is_some_and(|range| range.overlaps(&self.range))
         };
         let is_relevant = |commit: &&Arc<Commit>| is_loaded(commit) || self.sees(&commit.writes);
         let mut commits = commits.filter(is_relevant).peekable();
         if commits.peek().is_none() && !(has_ended && lock(&self.waiting).safe.is_some()) {
-            return;
+            return None;
         }
         let safe = safe();
         let mut waiting = lock(&self.waiting);
@@ -220,9 +221,7 @@ impl WatchQueue {
                 waiting.overflow();
             }
         }
-        if waiting.is_ready() {
-            self.tell(waiting);
-        }
+        if waiting.is_ready() { self.tell(waiting) } else { None }
     }
 
     /// Sets the timestamp above which promises hold commits back, for a reader that is awake.
@@ -230,20 +229,19 @@ impl WatchQueue {
         lock(&self.waiting).safe = safe;
     }
 
-    pub(crate) fn fail(&self) {
+    /// Records that the log has failed; returns the same as [`WatchQueue::push`].
+    pub(crate) fn fail(&self) -> Option<Waker> {
         let mut waiting = lock(&self.waiting);
         waiting.failed = true;
-        self.tell(waiting);
+        self.tell(waiting)
     }
 
-    /// Wakes the reader, whether it waits as a thread or as a task.
-    fn tell(&self, mut waiting: MutexGuard<'_, Waiting>) {
+    /// Wakes a reader that waits as a thread; returns one that waits as a task.
+    fn tell(&self, mut waiting: MutexGuard<'_, Waiting>) -> Option<Waker> {
         let waker = waiting.waker.take();
         drop(waiting);
         self.arrived.notify_all();
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        waker
     }
 
     /// Moves the pin up to the oldest timestamp that the reader may still need. Everything up to
@@ -263,6 +261,6 @@ impl WatchQueue {
     pub(super) fn close(&self) {
         let mut waiting = lock(&self.waiting);
         waiting.closed = true;
-        self.tell(waiting);
+        self.tell(waiting).into_iter().for_each(Waker::wake);
     }
 }
