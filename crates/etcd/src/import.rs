@@ -97,7 +97,7 @@ pub enum ImportError {
     /// A later import has taken over.
     #[error(
         "another import into this database has begun, so this one has stopped: see that \
-         the other one ends"
+         the other one ends, or run this one again"
     )]
     Overtaken,
     /// The cluster was recovered while the import ran.
@@ -309,7 +309,10 @@ impl<'p> Target<'p> {
         let bytes = self.store.db.get(revisions, &key).await?;
         let head: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
         if head.revision != self.head.revision {
-            return Err(ImportError::HasData { revision: head.revision });
+            return Err(match head.imported == head.revision {
+                true => ImportError::Overtaken,
+                false => ImportError::HasData { revision: head.revision },
+            });
         }
         Ok((head, self.batch().check(revisions, key, bytes.as_deref())))
     }
@@ -525,6 +528,19 @@ mod tests {
     use crate::proto::etcdserverpb::PutRequest;
     use crate::turn::Ask;
     use crate::writer::Writer;
+
+    /// It said that clients had written.
+    #[tokio::test]
+    async fn an_import_that_began_during_another_one_is_overtaken_by_its_end() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let progress = (&mut |_| {}, &mut |_| {});
+        let (mut first, _) = Target::open(&db, progress.0).await.unwrap();
+        first.look(false).await.unwrap();
+        let (mut second, _) = Target::open(&db, progress.1).await.unwrap();
+        first.end(5, &BTreeMap::new(), None).await.unwrap();
+        assert_matches!(second.look(false).await, Err(ImportError::Overtaken));
+    }
 
     /// It failed only after it had replaced the leases, so the keys of clients ended.
     #[tokio::test]

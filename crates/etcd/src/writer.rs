@@ -98,8 +98,8 @@ impl Request {
     /// late, and undo what was written at other servers.
     fn is_wanted(&self) -> bool {
         match self.asked.ask {
-            // A lease may have ended in part.
-            Ask::Revoke(_) | Ask::Expire { .. } => true,
+            // It names the state of its lease, and also ends one that was revoked in part.
+            Ask::Expire { .. } => true,
             // These undo nothing.
             Ask::Compact(_) | Ask::Reattach { .. } | Ask::Reattached(_) => true,
             Ask::Put(_)
@@ -107,6 +107,7 @@ impl Request {
             | Ask::Txn(_)
             | Ask::Renew(_)
             | Ask::Grant { .. }
+            | Ask::Revoke(_)
             | Ask::Change(_) => self.client.strong_count() > 0,
         }
     }

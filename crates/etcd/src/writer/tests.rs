@@ -57,12 +57,15 @@ async fn a_write_whose_client_has_given_up_is_left_out() {
     let (_directory, store, writer) = start().await;
     // A late change of rights undid a later one.
     let change = Ask::Change(crate::accounts::Change::AddRole("admin".into()));
-    for ask in [put("a", 0), Ask::Grant { id: 7, ttl: 60 }, change] {
+    // A late revocation ended a lease that was granted again.
+    writer.ask(Caller::Server, Ask::Grant { id: 8, ttl: 60 }).await.unwrap();
+    for ask in [put("a", 0), Ask::Grant { id: 7, ttl: 60 }, change, Ask::Revoke(8)] {
         assert!(writer.ask(Caller::Server, ask).now_or_never().is_none());
     }
     writer.ask(Caller::Server, put("b", 0)).await.unwrap();
     let now = store.db.snapshot().await.unwrap();
     assert!(store.lease(&now, 7).await.unwrap().is_none());
+    assert!(store.lease(&now, 8).await.unwrap().is_some());
     assert!(store.accounts(&now).await.unwrap().roles.is_empty());
     assert!(store.record(&now, b"a").await.unwrap().is_none());
 }
