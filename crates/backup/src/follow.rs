@@ -19,11 +19,11 @@ use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use base::Timestamp;
-use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use holm_client::{Bytes, Database, Keyspace, Watch, WatchFrom};
 
 use crate::backups::{Backups, SETS};
+use crate::beside::{Beside, Running};
 use crate::chain::{is_copy, is_recovered_since};
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes;
@@ -79,9 +79,6 @@ const PROGRESS_WATCHES: usize = 16;
 /// The longest such time. A change can wait for two steps of the log, and each that much longer.
 const PROGRESS_EVERY_MAX: Duration = Duration::from_secs(3);
 
-/// A full backup that is made beside the log.
-type Full<'f> = Option<BoxFuture<'f, Result<Set>>>;
-
 impl Backups {
     /// Makes a backup as [`Backups::save`] does, and then keeps every change until `stop` is ready:
     /// what was committed is in the place after `every`, or with many keyspaces up to six seconds
@@ -106,15 +103,13 @@ impl Backups {
         let (mut is_stopping, mut can_watch) = (false, true);
         let mut begin = options.clone();
         let all = SaveOptions { is_full: true, ..options.clone() };
-        let (mut full, mut full_from): (Full<'_>, _) = (None, Instant::now());
-        // Whether a full backup is needed whatever has changed, and whether `full` is that one.
-        let (mut needs_full, mut is_needed) = (false, false);
+        let mut full = Beside::new();
         let (mut copy_attempts, mut in_doubt) = (0, None);
         loop {
             let run = async {
                 // The full backup runs only beside a log, and keeps the past while it waits. So it
-                // is dropped unless the log goes on at once. A later one continues from its note.
-                let mut paused = full.take();
+                // is dropped unless the log goes on at once.
+                let mut paused = full.running.take();
                 backups.settle(db, &mut in_doubt, options.kept_for).await?;
                 let stop = &mut stop;
                 let begun = backups.begin(
@@ -126,8 +121,7 @@ impl Backups {
                     &mut told,
                 );
                 let Some(mut follower) = begun.await? else { return Ok(()) };
-                full = paused;
-                needs_full |= full.is_none() && std::mem::take(&mut is_needed);
+                full.running = paused;
                 // The changes of the time away have waited long enough.
                 let mut pause = Duration::ZERO;
                 loop {
@@ -135,22 +129,19 @@ impl Backups {
                         biased;
                         () = stop.as_mut() => is_stopping = true,
                         () = tokio::time::sleep(std::mem::replace(&mut pause, every)) => {}
-                        saved = ended(&mut full) => match saved {
+                        saved = full.ended(AGAIN_AFTER) => match saved {
                             Ok(set) => {
                                 (follower.full_bytes, follower.changed_bytes) = (set.weight(), 0);
-                                is_needed = false;
                                 told(Ok(&set));
                             }
-                            Err(error) => {
-                                needs_full = true;
-                                full_from = Instant::now() + AGAIN_AFTER;
-                                told(Err(&error));
-                            }
+                            Err(error) => told(Err(&error)),
                         },
                     }
                     let stepped = follower.step(is_stopping, &mut told).await;
                     in_doubt = follower.in_doubt.take();
-                    needs_full |= std::mem::take(&mut follower.needs_full);
+                    if std::mem::take(&mut follower.needs_full) {
+                        full.need();
+                    }
                     if follower.has_gone_back {
                         copy_attempts = COPY_ATTEMPTS;
                     }
@@ -159,12 +150,8 @@ impl Backups {
                         return Ok(());
                     }
                     let is_worth = is_worth_full(follower.full_bytes, follower.changed_bytes);
-                    let may_begin = full.is_none() && Instant::now() >= full_from;
-                    if may_begin && (needs_full || is_worth) {
-                        is_needed = std::mem::take(&mut needs_full);
-                        full =
-                            Some(self.save_since(db, None, &all).map_ok(|saved| saved.0).boxed());
-                    }
+                    let save = || self.save_since(db, None, &all).map_ok(|saved| saved.0).boxed();
+                    full.begin_if_due(is_worth, save);
                 }
             };
             let error = match run.await {
@@ -223,7 +210,7 @@ impl Backups {
     async fn begin<'f>(
         &'f self,
         db: &'f Database,
-        (options, paused): (&mut SaveOptions, &mut Full<'_>),
+        (options, paused): (&mut SaveOptions, &mut Option<Running<'_>>),
         can_watch: &mut bool,
         mut stop: Pin<&mut impl Future<Output = ()>>,
         is_stopping: &mut bool,
@@ -539,18 +526,6 @@ async fn has_much_changed(db: &Database, since: Timestamp) -> Result<bool> {
         }
     }
     Ok(false)
-}
-
-/// Waits for the end of a full backup, and forgets it then; for ever if there is none.
-async fn ended(full: &mut Full<'_>) -> Result<Set> {
-    match full {
-        Some(saving) => {
-            let saved = saving.await;
-            *full = None;
-            saved
-        }
-        None => std::future::pending().await,
-    }
 }
 
 /// Returns true if it is worth trying again after an error.

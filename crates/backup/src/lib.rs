@@ -44,6 +44,7 @@
 #![forbid(unsafe_code)]
 
 mod backups;
+mod beside;
 mod chain;
 mod description;
 mod directory;

@@ -69,7 +69,8 @@ impl Patience {
         }
         // By the text: a test cannot make the library's `RetryError`, which has the status.
         let text = error.to_string();
-        PASSING.iter().any(|status| text.contains(&format!("status code: {status}")))
+        // Azure's answer to a delete is inside of another one, and has only "(code: 503)".
+        PASSING.iter().any(|status| text.contains(&format!("code: {status}")))
             || PASSING_CODES.iter().any(|code| text.contains(&format!("<Code>{code}<")))
             || error.source().is_some_and(|cause| self.may_pass(cause))
     }
@@ -93,6 +94,7 @@ mod tests {
         let away = || HttpError::new(HttpErrorKind::Connect, std::fmt::Error).into();
         assert_eq!(minutes(away).await, 0);
         assert_eq!(minutes(|| "status code: 503".into()).await, 3);
+        assert_eq!(minutes(|| "Bulk delete request failed: Busy (code: 503)".into()).await, 3);
         patience.ask(|| async { Ok(()) }).await.unwrap();
         assert_eq!(minutes(away).await, 3);
         assert_eq!(minutes(|| "status code: 403".into()).await, 0);

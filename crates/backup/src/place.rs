@@ -161,8 +161,10 @@ impl Place {
         let settings = settings::read(url.scheme(), std::env::vars_os());
         let settings = settings.map_err(|what| Error::Place { place: name.clone(), what })?;
         let open = |times: &[(&str, &str)]| {
-            // Not every server that speaks S3 can delete several files with one request.
-            let ours = times.iter().copied().chain([("AWS_DISABLE_BULK_DELETE", "true")]);
+            // Not every server that speaks S3 can delete several files with one request, and the
+            // library repeats no part of such a request.
+            let singly = ["AWS_DISABLE_BULK_DELETE", "GOOGLE_DISABLE_BULK_DELETE"];
+            let ours = times.iter().copied().chain(singly.map(|name| (name, "true")));
             let is_used = |name| times.contains(&SILENT_TIME) || !sets(name, SILENT_TIME);
             let given = settings.iter().filter(|(name, _)| is_used(name));
             let all = ours.chain(given.map(|(name, value)| (&**name, &**value)));
@@ -364,11 +366,18 @@ impl Place {
     pub(crate) fn sweep(&self, folder: &str, oldest: SystemTime) -> std::io::Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
         let Ok(files) = std::fs::read_dir(directory.join(folder)) else { return Ok(()) };
-        for file in files {
-            let file = file?;
+        let remove_if_old = |file: std::fs::DirEntry| {
             let is_part = file.file_name().to_string_lossy().contains('#');
-            if is_part && file.metadata()?.modified()? < oldest {
-                std::fs::remove_file(file.path())?;
+            match is_part && file.metadata()?.modified()? < oldest {
+                true => std::fs::remove_file(file.path()),
+                false => Ok(()),
+            }
+        };
+        for file in files {
+            match remove_if_old(file?) {
+                // A backup beside this has finished it.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                done => done?,
             }
         }
         Ok(())

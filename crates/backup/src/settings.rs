@@ -43,6 +43,9 @@ pub(crate) fn read(
     for (name, value) in variables {
         let (Some(name), Some(value)) = (name.to_str(), value.to_str()) else { continue };
         let value = value.trim();
+        // Azure's services for containers tell a program its identity under this name.
+        let is_azure = name == "IDENTITY_ENDPOINT" && kinds.contains(&AZURE);
+        let name = if is_azure { "AZURE_IDENTITY_ENDPOINT" } else { name };
         let is_among = |all: &[&str]| setting_of(name, kinds).is_some_and(|it| all.contains(&it));
         let is_word = value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>".contains(&byte));
         let is_http = |url: Url| matches!(url.scheme(), "http" | "https");
@@ -85,6 +88,11 @@ mod tests {
         assert!(read("AWS_TOKEN", "").unwrap().is_empty() && read("A", "b").unwrap().is_empty());
         assert!(read("AZURE_ENDPOINT", "of another store").is_ok());
         assert!(read("AWS_ENDPOINT", "").is_err());
+        let identity = [("IDENTITY_ENDPOINT".into(), "http://127.0.0.1:1".into())];
+        assert_eq!(
+            super::read("az", identity.into_iter()).unwrap()[0].0,
+            "AZURE_IDENTITY_ENDPOINT"
+        );
         for (name, value) in [
             ("AWS_ENDPOINT", "127.0.0.1:9000"),
             ("AWS_ENDPOINT_URL", "store:9000"),

@@ -350,8 +350,9 @@ impl Backups {
                     }
                 }
             }
+            // Each row keeps its whole file in memory, and a prefix may have few in each.
+            filler.write(std::mem::take(&mut batch), at_once).await?;
         }
-        filler.write(batch, at_once).await?;
         filler.wait(0).await
     }
 }
