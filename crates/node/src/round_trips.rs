@@ -41,8 +41,7 @@ impl RoundTrips {
 
     /// Returns the round trip to the nearest third of these nodes: with three or five copies, those
     /// that a commit waits for. `None` if that is not known.
-    fn distance(&mut self, nodes: &[NodeId]) -> Option<u64> {
-        self.0.retain(|node, _| nodes.contains(node));
+    fn distance(&self, nodes: &[NodeId]) -> Option<u64> {
         let mut shortest: Vec<_> = nodes.iter().filter_map(|node| self.shortest(*node)).collect();
         shortest.sort_unstable();
         shortest.get(nodes.len().saturating_sub(1) / 3).copied()
@@ -50,10 +49,14 @@ impl RoundTrips {
 }
 
 impl Shared {
-    /// Asks some nodes for an echo. Returns the distance that their earlier ones have shown.
+    /// Asks some nodes for an echo, and the one that tells the time. Returns the distance that the
+    /// earlier echoes of the former have shown.
     pub(crate) fn measure_distance(&self, nodes: &[NodeId]) -> Option<u64> {
-        nodes.iter().for_each(|node| self.ask_for_echo(*node));
-        self.round_trips().distance(nodes)
+        let teller = self.first_leader().filter(|it| *it != self.node && !nodes.contains(it));
+        nodes.iter().chain(&teller).for_each(|node| self.ask_for_echo(*node));
+        let mut trips = self.round_trips();
+        trips.0.retain(|node, _| nodes.contains(node) || teller == Some(*node));
+        trips.distance(nodes)
     }
 
     /// Returns the round trip to a node in ticks, if it is known.

@@ -152,12 +152,12 @@ pub(crate) fn needs(
         let (linked, left) = (layout.broken.votes(&left), left.len());
         let needed = shard.voters.len() / 2 + 1;
         // These could elect a leader. So the shard may have moved while this node was cut off.
-        if linked >= needed
-            && shard.leader.is_none()
-            && !shard.voters.contains(&node)
-            && !is_gone(node)
-        {
-            return Some(say_place(*group, &[], None));
+        let is_led = shard.leader.is_some_and(&is_there);
+        if linked >= needed && !is_led && !shard.voters.contains(&node) && !is_gone(node) {
+            return Some(format!(
+                "shard {group} has no leader although most of its last known nodes answer, so it \
+                 may have moved to this one. An election ends within seconds, so ask again first"
+            ));
         }
         if left >= needed && shard.voters.contains(&node) && linked < needed {
             return Some(format!("a link between the other nodes of shard {group} is broken"));
@@ -279,6 +279,7 @@ mod tests {
             needs(&layout, NodeId(9), |it| it.0 <= there, |it| is_given_up && it.0 > 6).is_some()
         };
         assert!(is_needed(None, 6, false) && !is_needed(None, 6, true));
+        assert!(is_needed(Some(6), 5, false), "its last leader was stopped afterwards");
         assert!(!is_needed(Some(4), 6, false) && !is_needed(None, 4, false));
     }
 

@@ -475,9 +475,10 @@ impl Layout {
             self.nodes.iter().filter(|(node, it)| it.is_usable() && !it.hangs && is_free(node));
         match plan.why {
             Reason::Order => {
+                let is_lost =
+                    |node| self.nodes.get(&node).is_none_or(|it| it.is_drained && !it.is_up);
                 let lacks_copy = |Placed { voters, .. }: &Placed| {
-                    (1..self.copies).contains(&voters.len())
-                        || voters.iter().any(|node| !self.nodes.contains_key(node))
+                    (1..self.copies).contains(&voters.len()) || voters.iter().copied().any(is_lost)
                 };
                 (self.hangs(awaited) || self.room(awaited) == Room::Full)
                     && self.shards.values().any(lacks_copy)

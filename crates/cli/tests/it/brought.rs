@@ -666,11 +666,21 @@ fn a_column_that_is_left_out_does_not_make_a_file_utf8() {
 fn objects_inside_a_bad_record_are_no_records() {
     let ids = ["--key", "id", "--value", "id", "--skip-bad"];
     let logged = "data: {\n  \"id\": 1,\n  \"in\": [\n    {\"id\": 9}\n  ]\n}\n{\"id\":2}\n";
-    check_import("logged.jsonl", logged, &ids, &[("2", "2")], "passed over 1 bad line");
+    for content in [logged.to_string(), format!("[INFO] {logged}")] {
+        check_import("logged.jsonl", content, &ids, &[("2", "2")], "passed over 1 bad line");
+    }
+    // These have none inside.
+    for content in [
+        "WARN cannot parse {\n[{\"id\":2},{\"id\":3}]\n",
+        "{\"id\":1,\"a\":\n{\"id\":2}\n{\"id\":3}}\n",
+    ] {
+        check_import("noise.jsonl", content, &ids, &[("2", "2"), ("3", "3")], "imported 2");
+    }
     for content in [
         "{\"id\":1}\n{\"id\":2,\"text\":\"one\ntwo\",\"parent\":\n{\"id\":1}}\n",
         "{\n\"id\": 1,\n\"x\": NaN,\n\"in\": [\n{\"id\": 9}\n]\n}\n{\"id\": 2}\n",
         "{\n\"x\": NaN,\n\"in\":\n{\"id\": 9},\n\"id\": 1\n}\n",
+        "{\"id\":1,\"in\":[\n{\"id\":8},\n{\"id\":9}\n],\"b\":oops}\n{\"id\":2}\n",
     ] {
         check_import("nested.jsonl", content, &ids, &[], "has objects inside");
     }
@@ -688,7 +698,9 @@ fn a_bad_line_hides_no_fault_of_the_rest() {
 
 #[test]
 fn joined_tables_need_the_same_order_of_columns() {
-    check_table("capitals.csv", "id,name\n1,Anna\nID,Name\n2,Ben\n");
+    let en_and_de = ["--key", "en", "--value", "de"];
+    check_import("words.csv", "en,de\nEN,DE\n", &en_and_de, &[("EN", "DE")], "imported 1");
+    check_import("gaps.csv", "en,de,,\nde,en,x,\n", &en_and_de, &[("de", "en")], "imported 1");
     let swapped = "id,name\n1,Anna\nname,id\nBen,2\n";
     check_refused("swapped.csv", swapped, &["--key", "id"], "line 3: it has the names of the");
 }

@@ -133,7 +133,7 @@ impl Node {
         if let Err(what) = self.try_split_off(from, group, state, logs, out) {
             return self.fail(what);
         }
-        self.suspects.pass_on(from, group);
+        self.pass_report_on(from, group);
         let leads = self.replica(from).is_some_and(|parent| parent.shard().is_some());
         if let Some(child) = self.touch(group)
             && leads

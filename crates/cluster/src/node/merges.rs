@@ -149,7 +149,7 @@ impl Node {
             return self
                 .fail(format!("group {group} cannot be absorbed up to entry {upto}: {what}"));
         }
-        self.suspects.pass_on(group, left);
+        self.pass_report_on(group, left);
         out.push(Output::Trace(format!("group {left} has absorbed group {group}")));
         if let Some(left) = self.touch(left) {
             left.was_reshaped(out);

@@ -220,6 +220,10 @@ fn a_move_by_hand_that_is_stuck_gives_way_to_a_repair() {
         it.nodes.remove(&NodeId(2));
     }));
     assert!(!is_move_kept(Reason::Order, |it| {
+        node(it, 4).hangs = true;
+        *node(it, 2) = Candidate { is_drained: true, ..Candidate::default() };
+    }));
+    assert!(!is_move_kept(Reason::Order, |it| {
         node(it, 4).room = Room::Full;
         it.shards.insert(9, Placed { voters: [1, 5].map(NodeId).into(), ..Placed::default() });
     }));

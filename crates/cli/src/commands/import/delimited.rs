@@ -115,7 +115,8 @@ impl Delimited {
                     continue;
                 }
                 Ok(())
-                    if !self.may_have_header_as_data() && self.header.has_names_of(&self.row) =>
+                    if !self.may_have_header_as_data()
+                        && self.header.is_reordered_by(&self.row) =>
                 {
                     let what = "it has the names of the columns in another order, as in joined \
                                 files: import each by itself, or rename a column if it is a record";
@@ -184,7 +185,7 @@ impl Delimited {
 
     /// Returns true for the empty key or the header in a file like an export, but made by hand.
     fn is_doubtful(&self, key: &[u8]) -> bool {
-        let is_header = || self.is_header() || self.header.has_names_of(&self.row);
+        let is_header = || self.is_header() || self.header.is_reordered_by(&self.row);
         self.is_by_hand() && (key.is_empty() || is_header())
     }
 

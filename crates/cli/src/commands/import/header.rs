@@ -79,13 +79,15 @@ impl Header {
     /// Returns true if a row repeats the column names.
     pub(super) fn is_repeated_by(&self, row: &Row) -> bool {
         row.len() == self.columns.len()
-            && row.iter().zip(&self.columns).all(|(field, column)| is_name(field, column))
+            && row.iter().zip(&self.columns).all(|(field, it)| cleaned(field).eq(it.chars()))
     }
 
-    /// Returns true if a row has the column names in any order.
-    pub(super) fn has_names_of(&self, row: &Row) -> bool {
+    /// Returns true if a row has the column names in another order.
+    pub(super) fn is_reordered_by(&self, row: &Row) -> bool {
         row.len() == self.columns.len()
+            && row.iter().all(|field| self.columns.iter().any(|column| is_name(field, column)))
             && self.columns.iter().all(|column| row.iter().any(|field| is_name(field, column)))
+            && !row.iter().zip(&self.columns).all(|(field, column)| is_name(field, column))
     }
 
     /// Returns the columns of key and value.

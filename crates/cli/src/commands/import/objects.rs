@@ -92,10 +92,7 @@ impl Objects {
         }
         // `go_to_object` passes over the brackets of arrays, so this is a line of a log.
         if source.ahead().starts_with(b"[") {
-            let (line, length) = (source.place().line, read_line(source)?);
-            source.advance(length);
-            let record = Err(Fault::Record("this is not a JSON object".to_string()));
-            return Ok(Some(Item { line, record }));
+            return self.skip(source, source.place().line, "this is not a JSON object".into());
         }
         if let Some(item) = self.end_of_left_open(source.ahead()) {
             return Ok(Some(item));
@@ -103,9 +100,12 @@ impl Objects {
         loop {
             match read(source.ahead(), &self.shape) {
                 Read::Object(length, record) => {
-                    if let Some(item) = self.end_of_left_open(&source.ahead()[length..]) {
+                    let behind = &source.ahead()[length..];
+                    if let Some(item) = self.end_of_left_open(behind) {
                         return Ok(Some(item));
                     }
+                    // Without a comma between them, two objects are not inside another one.
+                    self.left_open.take_if(|_| behind.trim_ascii_start().starts_with(b"{"));
                     let line = source.place().line;
                     source.advance(length);
                     self.shares_line = !go_to_line_end(source);
@@ -129,10 +129,12 @@ impl Objects {
         }
     }
 
-    /// Returns an error if a text begins with the brace that a skipped record has lacked.
+    /// Returns an error if a text goes on with a record that was skipped: with its next field, or
+    /// with the brace that it has lacked.
     fn end_of_left_open(&self, text: &[u8]) -> Option<Item> {
         let line = self.left_open?;
-        text.iter().find(|byte| !b" \t\r\n]".contains(byte)).filter(|byte| **byte == b'}')?;
+        let mut rest = text.iter().filter(|byte| !b" \t\r\n]".contains(byte));
+        rest.next().filter(|it| **it == b'}' || **it == b',' && rest.next() == Some(&b'"'))?;
         let what = "this record has objects inside that cannot be told from other records";
         Some(Item { line, record: Err(Fault::Rest(what.to_string())) })
     }
@@ -243,10 +245,15 @@ impl Objects {
         if self.shares_line && text[1..line_length(text).max(1)].contains(&b'{') {
             return Ok(Some(Item { line, record: Err(Fault::Rest(what)) }));
         }
+        self.skip(source, line, what)
+    }
+
+    /// Skips an invalid record by lines.
+    fn skip(&mut self, source: &mut Source, line: u64, what: String) -> Result<Option<Item>> {
         let mut seen = Brackets::default();
         let passed = pass_over_record(source, &mut seen)?;
         self.shares_line = passed == Passed::ToItsEnd;
-        self.has_skipped |= passed != Passed::ToItsEnd && seen.has_end_of_list;
+        self.has_skipped |= passed != Passed::ToItsEnd && seen.has_end_of_list && self.arrays > 0;
         self.left_open = (passed == Passed::Open).then_some(line).or(self.left_open);
         let fault = if passed == Passed::Others { Fault::Rest(what) } else { Fault::Record(what) };
         Ok(Some(Item { line, record: Err(fault) }))

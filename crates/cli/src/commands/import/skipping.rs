@@ -90,10 +90,15 @@ pub(super) fn pass_over_record(source: &mut Source, seen: &mut Brackets) -> Resu
     // comes after them.
     let (mut has_others, mut may_have_others) = (false, false);
     let line = pass_over_line(source, seen)?;
-    // An object may begin behind other text, as in `data: {`.
-    let begins_object = is_object || line.last == b'{';
-    if !begins_object || line.takes_no_object() && matches!(first_of_line(source)?, Some((_, b'{')))
-    {
+    let next_begins = |source: &mut Source, byte| -> Result<bool> {
+        Ok(first_of_line(source)?.is_some_and(|(_, first)| first == byte))
+    };
+    let goes_on = match is_object {
+        true => !(line.takes_no_object() && next_begins(source, b'{')?),
+        // An object may begin behind other text, as in `data: {`.
+        false => line.last == b'{' && next_begins(source, b'"')?,
+    };
+    if !goes_on {
         return Ok(Passed::Lines);
     }
     while let Some((blanks, first)) = first_of_line(source)? {

@@ -41,15 +41,6 @@ pub(in crate::node) struct Suspects {
     reports: BTreeMap<u64, (Option<ReplicaId>, Ticks)>,
 }
 
-impl Suspects {
-    /// Has what is known of a group hold for another one, which gets keys of it.
-    pub(in crate::node) fn pass_on(&mut self, from: u64, to: u64) {
-        let Some(&(node, at)) = self.reports.get(&from) else { return };
-        let known = self.reports.entry(to).or_insert((node, at));
-        *known = (node.filter(|_| known.0 == node), known.1.max(at));
-    }
-}
-
 /// A node that was reported to the leader of the first group.
 struct Suspect {
     node: ReplicaId,
@@ -93,11 +84,25 @@ impl Node {
         }
     }
 
+    /// Returns the report on a group, unless it is old or names a node that has left.
+    fn report_on(&self, group: u64) -> Option<(Option<ReplicaId>, Ticks)> {
+        let (node, at) = *self.suspects.reports.get(&group)?;
+        let is_member =
+            |it| self.replica(FIRST_GROUP).is_some_and(|first| first.config().contains(it));
+        let is_recent = at.after(2 * self.comparison.every) > self.now;
+        (is_recent && node.is_none_or(is_member)).then_some((node, at))
+    }
+
     /// Returns true if the replicas of a group differ, and it is unknown which one is right.
     fn is_undecided(&self, group: u64) -> bool {
-        let kept = 2 * self.comparison.every;
-        let report = self.suspects.reports.get(&group);
-        report.is_some_and(|(node, at)| node.is_none() && at.after(kept) > self.now)
+        self.report_on(group).is_some_and(|(node, _)| node.is_none())
+    }
+
+    /// Has the report on a group hold for another one, which gets keys of it.
+    pub(in crate::node) fn pass_report_on(&mut self, from: u64, to: u64) {
+        let Some((node, at)) = self.report_on(from) else { return };
+        let (other, other_at) = self.report_on(to).unwrap_or((node, at));
+        self.suspects.reports.insert(to, (node.filter(|_| other == node), at.max(other_at)));
     }
 
     /// Ends this node for good, because one of its replicas is wrong.
@@ -162,14 +167,10 @@ impl Node {
         }
         let (now, every) = (self.now, self.comparison.every);
         self.suspects.reports.retain(|_, (_, at)| at.after(2 * every) > now);
-        let is_member =
-            |it| self.replica(FIRST_GROUP).is_some_and(|first| first.config().contains(it));
-        let named = match self.suspects.reports.get(&group) {
+        let named = match self.report_on(group) {
             // A report without a node, as when an answer is missing, contradicts none.
-            Some((first, _)) if first.is_none_or(is_member) => {
-                first.filter(|first| node.is_none_or(|node| node == *first))
-            }
-            _ => node,
+            Some((first, _)) => first.filter(|first| node.is_none_or(|node| node == *first)),
+            None => node,
         };
         self.suspects.reports.insert(group, (named, now));
         if let Some(node) = node.and(named) {
