@@ -4,6 +4,7 @@
 //! gets in a round trip. So one with much data, whose reader still has to wait, begins again at its
 //! position with a wide window.
 
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use super::behind::Place;
 use super::nodes::{Transport, Window};
 use super::stream::{Answered, Open, received};
 use super::{Boxed, Remote, as_asked};
+use crate::Options;
 use crate::keyspace::Keyspace;
 
 /// Maximum number of a client's watches with a wide window.
@@ -83,6 +85,16 @@ fn shortened(bound: &Bytes) -> Bytes {
 
 type Coming = Boxed<'static, (Option<Open<v1::WatchResponse>>, Result<v1::WatchResponse>)>;
 
+/// The time that the awaited response has to reach a server. It also runs while nobody waits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Patience {
+    Whole,
+    /// Much of it has passed so, and a failure says little.
+    Wasted,
+    /// After such a failure. The next one is told, or a program that seldom waits would get none.
+    Renewed,
+}
+
 /// A feed of the changes to a range.
 pub(crate) struct Watch {
     remote: Arc<Remote>,
@@ -96,6 +108,9 @@ pub(crate) struct Watch {
     /// gives up: one with a short time limit would never get as far as a new stream. In a mutex
     /// only so that a watch is `Sync`.
     coming: Option<Mutex<Coming>>,
+    /// When that was last polled.
+    polled_at: Instant,
+    patience: Patience,
     /// True once the server has sent the start of the feed.
     has_begun: bool,
     /// How often the server tells the position; 0 if it chooses.
@@ -123,6 +138,8 @@ impl Watch {
             position,
             open: None,
             coming: None,
+            polled_at: Instant::now(),
+            patience: Patience::Whole,
             has_begun: false,
             progress_ms: 0,
             flow: Flow::default(),
@@ -187,11 +204,25 @@ impl Watch {
 
     /// Receives the next response; `None` if it only advances the position.
     async fn next_response(&mut self) -> Result<Option<ChangeSet>> {
+        let Options { timeout, reconnect_timeout, .. } = self.remote.options;
+        let was_left = || self.polled_at.elapsed() > timeout.min(reconnect_timeout) / 2;
+        if self.coming.is_some() && self.patience == Patience::Whole && was_left() {
+            self.patience = Patience::Wasted;
+        }
         let coming = self.coming.take().unwrap_or_else(|| Mutex::new(self.ask()));
         let coming = self.coming.insert(coming).get_mut().unwrap_or_else(PoisonError::into_inner);
-        let (open, response) = coming.await;
+        let polled = poll_fn(|cx| {
+            self.polled_at = Instant::now();
+            coming.as_mut().poll(cx)
+        });
+        let (open, response) = polled.await;
         self.flow.waited += self.flow.asked_at.take().map_or(Duration::ZERO, |at| at.elapsed());
         (self.open, self.coming) = (open, None);
+        if response.is_err() && self.patience == Patience::Wasted {
+            self.patience = Patience::Renewed;
+            return Ok(None);
+        }
+        self.patience = Patience::Whole;
         let response = response?;
         self.has_begun = true;
         let v1::WatchResponse { ts, changes } = response;
@@ -213,8 +244,26 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Options;
     use crate::remote::tests::{serve, stop_clock};
+
+    /// Its time to reach a server had run out while the program did something else.
+    #[tokio::test]
+    async fn a_failure_from_a_time_in_which_nobody_waited_is_not_told() {
+        let (server, remote) = serve(Options::new()).await;
+        let db = Options::new().open(&format!("holm://{}", server.address())).await.unwrap();
+        let (rows, keys) = (db.keyspace("k").await.unwrap(), remote.keyspace("k", None).await);
+        let watch = Watch::begin(remote.clone(), keys.unwrap(), KeyRange::all(), WatchFrom::Now);
+        let mut watch = watch.await.unwrap();
+        let ts = db.put(&rows, "a", "1").await.unwrap();
+        for (away, expected) in [(0, None), (60, Some(ts))] {
+            let failed = std::future::ready((None, Err(types::Error::Finished)));
+            watch.coming = Some(Mutex::new(Box::pin(failed)));
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(away)).await;
+            tokio::time::resume();
+            assert_eq!(watch.next_change().await.ok().map(|set| set.ts), expected);
+        }
+    }
 
     /// While a watch caught up, new names were as old as its changes.
     #[tokio::test]
