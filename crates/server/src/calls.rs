@@ -48,6 +48,7 @@ use crate::host::OpenCall;
 use crate::http_call::{Dispatch, GRPC, Method, panicked};
 use crate::identity::Caller;
 use crate::message::{PREFIX_BYTES, Room, SMALL_ANSWER_BYTES, counted, frame, no_room};
+use crate::observe::Operation;
 use crate::route::{Served, elsewhere};
 
 /// The method that opens a stream of calls.
@@ -227,9 +228,10 @@ impl Calls {
         // Otherwise the client opens another stream, with its next token.
         let is_current = self.dispatch.host.users.is_current(self.head.1.get::<Caller>());
         self.is_leaving |= matches!(&**route, Served::Away(_)) || !is_current;
-        let mut begun = Vec::with_capacity(message.calls.len());
+        let mut begun = Vec::<(u64, _, _)>::with_capacity(message.calls.len());
         for NumberedCall { number, call } in message.calls {
             if let Some(Call::Cancel(_)) = call {
+                begun.retain(|(other, ..)| *other != number);
                 self.cancel(number);
                 continue;
             }
@@ -241,7 +243,10 @@ impl Calls {
                     Err(Answer::Failure(to_failure(&Status::unimplemented(what))))
                 }
                 Some(call) => match (open.check(), &**route) {
-                    (Err(busy), _) => Err(failure_of(busy)),
+                    (Err(busy), _) => {
+                        self.dispatch.host.tell_refused(operation_of(&call), &to_status(&busy));
+                        Err(failure_of(busy))
+                    }
                     (Ok(()), Served::Here(here)) => {
                         Ok(answer(&here.service, call, self.head.clone()))
                     }
@@ -350,6 +355,17 @@ pub(crate) fn answer<S: Database>(
         Call::Execute(asked) => {
             ask(it, asked, head, |it, asked| it.execute(asked), Answer::Execute)
         }
+        Call::Cancel(_) => unreachable!("it is no call of the service"),
+    }
+}
+
+fn operation_of(call: &Call) -> Operation {
+    match call {
+        Call::Begin(_) => Operation::Begin,
+        Call::Get(_) => Operation::Get,
+        Call::BatchGet(_) => Operation::BatchGet,
+        Call::Commit(_) => Operation::Commit,
+        Call::Execute(_) => Operation::Execute,
         Call::Cancel(_) => unreachable!("it is no call of the service"),
     }
 }

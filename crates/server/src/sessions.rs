@@ -139,7 +139,7 @@ enum Kept {
     Over,
 }
 
-/// A transaction that a call works on. It ends if it is not put back.
+/// A transaction that a call works on. Its locks end if it is not put back.
 pub(crate) struct Taken {
     sessions: Arc<Sessions>,
     id: TxnId,
@@ -173,10 +173,16 @@ impl Taken {
 impl Drop for Taken {
     fn drop(&mut self) {
         let mut by_id = self.sessions.lock();
-        if by_id.get(&self.id).is_some_and(|session| session.is_taken_by(self.number)) {
+        let session = by_id.get_mut(&self.id).filter(|session| session.is_taken_by(self.number));
+        let Some(session) = session else { return };
+        if session.past.is_some() {
+            // The program may only have given the wait up. What is collected once is gone.
+            (session.kept, session.memory) = (Kept::Silent, None);
+            session.renew();
+        } else {
             by_id.remove(&self.id);
-            self.sessions.ended().add(self.id, self.call);
         }
+        self.sessions.ended().add(self.id, self.call);
     }
 }
 
@@ -322,7 +328,11 @@ impl Sessions {
             Entry::Occupied(mut occupied) => {
                 let session = occupied.get_mut();
                 match session.kept {
-                    Kept::Over => return Ok(false),
+                    // It goes on without its locks, and still needs its past.
+                    Kept::Over => {
+                        session.until = Instant::now() + self.lease * REMEMBERED_LEASES;
+                        return Ok(false);
+                    }
                     Kept::Silent => session.kept = Kept::Pinned,
                     _ => {}
                 }

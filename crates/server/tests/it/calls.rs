@@ -130,6 +130,28 @@ async fn who_takes_no_answers_has_no_further_calls_read() {
     until(|| world.server.holding().open_calls == 0).await;
 }
 
+/// Only the one that was being sent counted.
+#[tokio::test]
+async fn large_values_that_wait_to_be_sent_count_against_the_limit() {
+    let world = World::with(|options| options.limits.response_bytes = 1 << 20).await;
+    world.client.clone().commit(world.put("a", &"x".repeat(100 << 10))).await.unwrap();
+    let endpoint = Endpoint::new(format!("http://{}", world.server.address())).unwrap();
+    let narrow = endpoint.initial_stream_window_size(1).connect().await.unwrap();
+    let call = NumberedCall { number: 1, call: Some(get("k", "a").into_call()) };
+    let message = tokio_stream::once(CallsRequest { calls: vec![call; 40] });
+    let _answers = DatabaseClient::new(narrow).calls(message).await.unwrap();
+    until(|| world.server.holding().response_bytes > 900 << 10).await;
+}
+
+#[tokio::test]
+async fn a_call_can_be_taken_back_in_its_own_message() {
+    let world = World::new().await;
+    let calls = [world.put("a", "1").into_call(), Call::Cancel(CancelRequest {})];
+    let calls = calls.map(|call| NumberedCall { number: 7, call: Some(call) }).into();
+    assert_eq!(send(&world, vec![CallsRequest { calls }]).await.unwrap().answers, []);
+    assert_eq!(world.get("a").await, None);
+}
+
 /// Simulated time stands still while others run, so that waiting is noticed.
 #[tokio::test(start_paused = true)]
 async fn a_stream_without_calls_is_not_waited_for() {

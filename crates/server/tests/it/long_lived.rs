@@ -7,7 +7,7 @@ use env::ManualClock;
 use holm::{Environment, Options, Timestamp};
 use protocol::v1::*;
 
-use crate::world::{Directory, World, stand_still};
+use crate::world::{Directory, World, stand_still, until};
 
 async fn open() -> (World, Arc<ManualClock>) {
     let (directory, clock) = (Directory::new(), Arc::new(ManualClock::new(0)));
@@ -45,6 +45,36 @@ async fn a_reader_may_be_silent_for_a_minute() {
         assert_eq!(world.db.at(read_ts).is_ok(), goes_on);
         assert_eq!(is_alive(&world, id, read_ts).await, goes_on);
     }
+}
+
+/// Its session was removed with its past, which the next report could no longer get.
+#[tokio::test(start_paused = true)]
+async fn a_transaction_keeps_its_past_when_it_loses_its_locks() {
+    let _still = stand_still();
+    let (world, clock) = open().await;
+    let ([holder, waiter], read_ts) = ([world.id(), world.id()], world.db.now());
+    let lock = |id| {
+        let keys = vec![Keys { keyspace: "k".into(), keys: vec!["a".into()] }];
+        let mut client = world.client.clone();
+        async move { client.lock_keys(LockKeysRequest { id, keys, ..Default::default() }).await }
+    };
+    lock(holder).await.unwrap();
+    assert!(is_alive(&world, waiter, read_ts).await);
+    let waiting = tokio::spawn(lock(waiter));
+    until(|| world.server.lock_waits() == 1).await;
+    waiting.abort();
+    until(|| world.server.lock_waits() == 0).await;
+    pass(&world, &clock, 1).await;
+    assert!(is_alive(&world, holder, read_ts).await && world.db.at(read_ts).is_ok());
+
+    pass(&world, &clock, 13).await;
+    for _ in 0..4 {
+        assert!(!is_alive(&world, holder, read_ts).await);
+        pass(&world, &clock, 25).await;
+    }
+    assert!(world.db.at(read_ts).is_ok(), "the lease is over, and the client is there");
+    pass(&world, &clock, 70).await;
+    assert!(world.db.at(read_ts).is_err());
 }
 
 /// A lock moves the read timestamp beyond the start of the id.
