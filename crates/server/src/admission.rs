@@ -11,7 +11,7 @@ use std::time::Duration;
 use holm::Error;
 
 /// Default retry delay: the time of a few fsyncs.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// A limit on a resource, and its current use.
 #[derive(Debug)]

@@ -37,11 +37,14 @@ use protocol::error::to_status;
 use protocol::v1::database_server::Database;
 use protocol::v1::numbered_answer::Answer;
 use protocol::v1::numbered_call::Call;
-use protocol::v1::{CallsRequest, CallsResponse, LedShard, NotTaken, NumberedAnswer, NumberedCall};
+use protocol::v1::{
+    CallsRequest, CallsResponse, GetResponse, LedShard, NotTaken, NumberedAnswer, NumberedCall,
+};
 use tokio::task::JoinHandle;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
+use crate::admission::RETRY_AFTER;
 use crate::connection::{First, first_poll};
 use crate::connections::{InUse, Usage};
 use crate::host::OpenCall;
@@ -56,6 +59,9 @@ pub(crate) const PATH: &str = "/holm.v1.Database/Calls";
 
 /// Size in bytes after which a message takes no further answers.
 const ANSWERS_BYTES: usize = 32 << 10;
+
+/// Bytes of values from which further ones that wait on a stream are counted against the limit.
+const QUEUED_BYTES: usize = 1 << 20;
 
 /// An answer, the memory that is reserved for it, and the shard on another node that has given it.
 pub(crate) type Full = (Answer, Option<Room>, Option<LedShard>);
@@ -75,6 +81,8 @@ pub(crate) struct Calls {
     running: FuturesUnordered<Running>,
     /// Answers that have not been sent.
     done: VecDeque<Done>,
+    /// Of the values without a reservation, since that was last empty.
+    queued_bytes: usize,
     /// Held while there are calls, so that the connection is not closed as idle.
     in_use: Option<InUse>,
     /// True once no further calls are accepted.
@@ -162,6 +170,7 @@ impl Calls {
             answers,
             running: FuturesUnordered::new(),
             done: VecDeque::new(),
+            queued_bytes: 0,
             in_use: None,
             is_leaving: false,
         })
@@ -176,7 +185,7 @@ impl Calls {
     pub(crate) fn poll(&mut self, progress: &mut Progress, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             while let Poll::Ready(Some(done)) = self.running.poll_next_unpin(cx) {
-                self.done.extend(done);
+                done.into_iter().for_each(|done| self.add_done(done));
             }
             if ready!(self.send(progress, cx)).is_none() {
                 return Poll::Ready(());
@@ -270,8 +279,32 @@ impl Calls {
                 Err(answer) => (answer, None, None),
             };
             let answer = NumberedAnswer { number, answer: Some(answer), shard };
-            self.done.push_back(Done { answer, room, _open: open });
+            self.add_done(Done { answer, room, _open: open });
         }
+    }
+
+    /// Queues an answer. A value behind many others only stays if memory can be spared for it: one
+    /// message may ask for gigabytes, and a slow client must not take all from the others.
+    fn add_done(&mut self, mut done: Done) {
+        if self.done.is_empty() {
+            self.queued_bytes = 0;
+        }
+        if let Some(Answer::Get(GetResponse { value: Some(value), .. })) = &done.answer.answer
+            && value.len() > SMALL_ANSWER_BYTES
+            && done.room.is_none()
+        {
+            let semaphore = &self.dispatch.host.semaphores.response_bytes;
+            if self.queued_bytes < QUEUED_BYTES {
+                self.queued_bytes += value.len();
+            } else if let Some(room) = semaphore.enter_if_spare(value.len()) {
+                done.room = Some(Room::new(room));
+            } else {
+                let what = "too many large answers wait for this client: ask for fewer at once";
+                let busy = Error::Busy { what: what.into(), retry_after: RETRY_AFTER };
+                done.answer.answer = Some(failure_of(busy));
+            }
+        }
+        self.done.push_back(done);
     }
 
     fn cancel(&mut self, number: u64) {

@@ -135,8 +135,8 @@ enum Kept {
     Silent,
     /// A call with this number works on the transaction.
     Busy(u64),
-    /// The transaction has expired.
-    Over,
+    /// Its locks have expired. If its client is back, it goes on reading, and needs its past.
+    Over { is_back: bool },
 }
 
 /// A transaction that a call works on. Its locks end if it is not put back.
@@ -178,7 +178,7 @@ impl Drop for Taken {
         if session.past.is_some() {
             // The program may only have given the wait up. What is collected once is gone.
             (session.kept, session.memory) = (Kept::Silent, None);
-            session.renew();
+            session.until = Instant::now() + self.sessions.lease * REMEMBERED_LEASES;
         } else {
             by_id.remove(&self.id);
         }
@@ -197,7 +197,7 @@ impl Session {
     }
 
     fn has_expired(&self) -> bool {
-        matches!(self.kept, Kept::Over | Kept::Silent)
+        matches!(self.kept, Kept::Over { .. } | Kept::Silent)
     }
 
     fn is_taken_by(&self, number: u64) -> bool {
@@ -248,13 +248,13 @@ impl Sessions {
                     return Err(Error::Finished);
                 }
                 match session.kept {
-                    Kept::Over | Kept::Busy(_) if call.may_reuse_id => {
+                    Kept::Over { .. } | Kept::Busy(_) if call.may_reuse_id => {
                         // That may be an earlier attempt. The client asks for all its locks again.
                         if !call.anew {
                             return Err(Error::Finished);
                         }
                     }
-                    Kept::Over => return Err(Error::Finished),
+                    Kept::Over { .. } => return Err(Error::Finished),
                     Kept::Busy(_) if !call.anew => {
                         let what = "two calls lock keys for one transaction: let them do so one \
                                     after the other";
@@ -328,9 +328,8 @@ impl Sessions {
             Entry::Occupied(mut occupied) => {
                 let session = occupied.get_mut();
                 match session.kept {
-                    // It goes on without its locks, and still needs its past.
-                    Kept::Over => {
-                        session.until = Instant::now() + self.lease * REMEMBERED_LEASES;
+                    Kept::Over { .. } => {
+                        session.kept = Kept::Over { is_back: true };
                         return Ok(false);
                     }
                     Kept::Silent => session.kept = Kept::Pinned,
@@ -395,8 +394,9 @@ impl Sessions {
                 return true;
             }
             session.until = now + self.lease * REMEMBERED_LEASES;
-            let goes = session.has_expired();
-            let next = if matches!(session.kept, Kept::Pinned) { Kept::Silent } else { Kept::Over };
+            let reads = matches!(session.kept, Kept::Pinned | Kept::Over { is_back: true });
+            let goes = session.has_expired() && !reads;
+            let next = if reads { Kept::Silent } else { Kept::Over { is_back: false } };
             let kept = std::mem::replace(&mut session.kept, next);
             given_up.push((kept, session.memory.take(), session.past.take_if(|_| goes)));
             !goes

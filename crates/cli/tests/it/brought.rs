@@ -666,7 +666,7 @@ fn a_column_that_is_left_out_does_not_make_a_file_utf8() {
 fn objects_inside_a_bad_record_are_no_records() {
     let ids = ["--key", "id", "--value", "id", "--skip-bad"];
     let logged = "data: {\n  \"id\": 1,\n  \"in\": [\n    {\"id\": 9}\n  ]\n}\n{\"id\":2}\n";
-    for content in [logged.to_string(), format!("[INFO] {logged}")] {
+    for content in [logged.to_string(), format!("[INFO] {logged}"), logged.replacen('"', "", 2)] {
         check_import("logged.jsonl", content, &ids, &[("2", "2")], "passed over 1 bad line");
     }
     // These have none inside.
@@ -681,6 +681,7 @@ fn objects_inside_a_bad_record_are_no_records() {
         "{\n\"id\": 1,\n\"x\": NaN,\n\"in\": [\n{\"id\": 9}\n]\n}\n{\"id\": 2}\n",
         "{\n\"x\": NaN,\n\"in\":\n{\"id\": 9},\n\"id\": 1\n}\n",
         "{\"id\":1,\"in\":[\n{\"id\":8},\n{\"id\":9}\n],\"b\":oops}\n{\"id\":2}\n",
+        "{\"id\":1,\"in\":[\n{\"id\":8}\n{\"id\":9}\n]}\n",
     ] {
         check_import("nested.jsonl", content, &ids, &[], "has objects inside");
     }

@@ -85,7 +85,7 @@ fn shortened(bound: &Bytes) -> Bytes {
 
 type Coming = Boxed<'static, (Option<Open<v1::WatchResponse>>, Result<v1::WatchResponse>)>;
 
-/// The time that the awaited response has to reach a server. It also runs while nobody waits.
+/// The time that the awaited response has to reach a server. It also runs between two waits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Patience {
     Whole,

@@ -59,14 +59,7 @@ impl Service {
         let (written, value) = call.read(read).await?;
         call.items = 1;
         call.bytes_in = request.key.len() as u64;
-        let bytes = value.as_ref().map_or(0, Bytes::len);
-        call.bytes_out = bytes as u64;
-        // On a stream of calls, thousands of answers may wait until they are sent.
-        if bytes > SMALL_ANSWER_BYTES {
-            let mut answer = Answer::new(&self.host.semaphores.response_bytes);
-            answer.add(bytes)?;
-            call.keep(answer);
-        }
+        call.bytes_out = value.as_ref().map_or(0, Bytes::len) as u64;
         Ok(v1::GetResponse {
             value,
             read_ts: snapshot.timestamp().raw(),

@@ -140,7 +140,10 @@ async fn large_values_that_wait_to_be_sent_count_against_the_limit() {
     let call = NumberedCall { number: 1, call: Some(get("k", "a").into_call()) };
     let message = tokio_stream::once(CallsRequest { calls: vec![call; 40] });
     let _answers = DatabaseClient::new(narrow).calls(message).await.unwrap();
-    until(|| world.server.holding().response_bytes > 900 << 10).await;
+    until(|| world.server.holding().open_calls > 0).await;
+    let held = world.server.holding().response_bytes;
+    assert!((400 << 10..900 << 10).contains(&held), "{held}");
+    assert!(world.get("a").await.is_some(), "others still get theirs");
 }
 
 #[tokio::test]

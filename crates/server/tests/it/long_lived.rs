@@ -68,10 +68,9 @@ async fn a_transaction_keeps_its_past_when_it_loses_its_locks() {
     assert!(is_alive(&world, holder, read_ts).await && world.db.at(read_ts).is_ok());
 
     pass(&world, &clock, 13).await;
-    for _ in 0..4 {
-        assert!(!is_alive(&world, holder, read_ts).await);
-        pass(&world, &clock, 25).await;
-    }
+    assert!(!is_alive(&world, holder, read_ts).await);
+    pass(&world, &clock, 40).await;
+    pass(&world, &clock, 40).await;
     assert!(world.db.at(read_ts).is_ok(), "the lease is over, and the client is there");
     pass(&world, &clock, 70).await;
     assert!(world.db.at(read_ts).is_err());

@@ -135,16 +135,14 @@ async fn a_call_that_is_not_let_in_is_told_too() {
     draining.abort();
 }
 
-/// Of those on a stream it was not told, and a get without room for its answer counted as `Ok`.
 #[tokio::test]
-async fn refusals_under_overload_are_told() {
+async fn so_is_one_on_a_stream_of_calls() {
     let seen = Arc::new(Seen::default());
     let world = World::with(|options| {
         options.observer = Some(seen.clone());
-        (options.limits.requests, options.limits.response_bytes) = (2, 0);
+        options.limits.requests = 2;
     });
     let world = world.await;
-    world.db.put(&world.db.keyspace("k").unwrap(), "a", [7; 2000]).unwrap();
     let get = GetRequest { keyspace: "k".into(), key: bytes("a"), ..Default::default() };
     let call = NumberedCall { number: 1, call: Some(numbered_call::Call::Get(get)) };
     let message = tokio_stream::once(CallsRequest { calls: vec![call; 5] });
@@ -152,7 +150,7 @@ async fn refusals_under_overload_are_told() {
     while answers.message().await.unwrap().is_some() {}
     let seen = seen.0.lock().unwrap();
     let count = |start| seen.iter().filter(|line| line.starts_with(start)).count();
-    assert_eq!([count("get ResourceExhausted"), count("get refused")], [4, 1], "{seen:?}");
+    assert_eq!([count("get Ok"), count("get refused")], [4, 1], "{seen:?}");
 }
 
 #[test]

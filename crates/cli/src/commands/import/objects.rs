@@ -40,8 +40,9 @@ pub(super) struct Objects {
     shares_line: bool,
     /// Whether text was skipped that may have had the end of an array.
     has_skipped: bool,
-    /// The line of the last invalid record that was skipped without its closing brace.
-    left_open: Option<u64>,
+    /// The line of the last invalid record that was skipped without its closing brace, and whether
+    /// it has left a list open, too.
+    left_open: Option<(u64, bool)>,
     /// Bytes that were parsed for invalid records. Each one that ends in `[` takes in all the next.
     parsed_in_vain: u64,
 }
@@ -104,8 +105,9 @@ impl Objects {
                     if let Some(item) = self.end_of_left_open(behind) {
                         return Ok(Some(item));
                     }
-                    // Without a comma between them, two objects are not inside another one.
-                    self.left_open.take_if(|_| behind.trim_ascii_start().starts_with(b"{"));
+                    // A field has one value. In a list, the missing comma may be the fault.
+                    let has_next = behind.trim_ascii_start().starts_with(b"{");
+                    self.left_open.take_if(|(_, has_list)| has_next && !*has_list);
                     let line = source.place().line;
                     source.advance(length);
                     self.shares_line = !go_to_line_end(source);
@@ -132,7 +134,7 @@ impl Objects {
     /// Returns an error if a text goes on with a record that was skipped: with its next field, or
     /// with the brace that it has lacked.
     fn end_of_left_open(&self, text: &[u8]) -> Option<Item> {
-        let line = self.left_open?;
+        let (line, _) = self.left_open?;
         let mut rest = text.iter().filter(|byte| !b" \t\r\n]".contains(byte));
         rest.next().filter(|it| **it == b'}' || **it == b',' && rest.next() == Some(&b'"'))?;
         let what = "this record has objects inside that cannot be told from other records";
@@ -254,7 +256,8 @@ impl Objects {
         let passed = pass_over_record(source, &mut seen)?;
         self.shares_line = passed == Passed::ToItsEnd;
         self.has_skipped |= passed != Passed::ToItsEnd && seen.has_end_of_list && self.arrays > 0;
-        self.left_open = (passed == Passed::Open).then_some(line).or(self.left_open);
+        self.left_open =
+            (passed == Passed::Open).then_some((line, seen.lists > 0)).or(self.left_open);
         let fault = if passed == Passed::Others { Fault::Rest(what) } else { Fault::Record(what) };
         Ok(Some(Item { line, record: Err(fault) }))
     }

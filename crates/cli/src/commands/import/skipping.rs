@@ -4,7 +4,7 @@
 //! that is not indented further, and begins with its closing brace or with another object. It also
 //! ends with its first line if an object follows that cannot be a part of it.
 //! If other records seem to begin before its end, the import stops, because they would be lost.
-//! It also stops at a brace that shows that it has gone on too early, among the parts of the object.
+//! It also stops at a brace or a field that shows that it has gone on inside the object.
 
 use super::source::Source;
 use crate::exit::Result;
@@ -31,6 +31,8 @@ pub(super) enum Passed {
 pub(super) struct Brackets {
     /// How many more braces open than close.
     open: i64,
+    /// How many more square brackets open than close.
+    pub(super) lists: i64,
     /// One of them may be the end of an array around the records.
     pub(super) has_end_of_list: bool,
 }
@@ -90,15 +92,10 @@ pub(super) fn pass_over_record(source: &mut Source, seen: &mut Brackets) -> Resu
     // comes after them.
     let (mut has_others, mut may_have_others) = (false, false);
     let line = pass_over_line(source, seen)?;
-    let next_begins = |source: &mut Source, byte| -> Result<bool> {
-        Ok(first_of_line(source)?.is_some_and(|(_, first)| first == byte))
-    };
-    let goes_on = match is_object {
-        true => !(line.takes_no_object() && next_begins(source, b'{')?),
-        // An object may begin behind other text, as in `data: {`.
-        false => line.last == b'{' && next_begins(source, b'"')?,
-    };
-    if !goes_on {
+    // An object may begin behind other text, as in `data: {`.
+    let begins_object = is_object || line.last == b'{';
+    let may_end = !is_object || line.takes_no_object(seen);
+    if !begins_object || may_end && matches!(first_of_line(source)?, Some((_, b'{'))) {
         return Ok(Passed::Lines);
     }
     while let Some((blanks, first)) = first_of_line(source)? {
@@ -127,8 +124,6 @@ pub(super) fn pass_over_record(source: &mut Source, seen: &mut Brackets) -> Resu
 struct Line {
     /// A brace opens after all were closed.
     begins_another: bool,
-    /// How many more square brackets open than close.
-    lists: i64,
     /// The last byte that is no space.
     last: u8,
     ends_in_string: bool,
@@ -136,8 +131,8 @@ struct Line {
 
 impl Line {
     /// Returns true if no object can follow as a value, after the first line of a record.
-    fn takes_no_object(&self) -> bool {
-        !matches!(self.last, b':' | b'{' | b'[') && (self.ends_in_string || self.lists == 0)
+    fn takes_no_object(&self, seen: &Brackets) -> bool {
+        !matches!(self.last, b':' | b'{' | b'[') && (self.ends_in_string || seen.lists == 0)
     }
 }
 
@@ -154,7 +149,7 @@ fn pass_over_line(source: &mut Source, seen: &mut Brackets) -> Result<Line> {
             if !strings.has(byte) {
                 line.begins_another |= byte == b'{' && seen.open == 0;
                 seen.open += i64::from(byte == b'{') - i64::from(byte == b'}');
-                line.lists += i64::from(byte == b'[') - i64::from(byte == b']');
+                seen.lists += i64::from(byte == b'[') - i64::from(byte == b']');
             }
         }
         let has_end = length < ahead.len();
