@@ -44,7 +44,7 @@ use tokio::task::JoinHandle;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
-use crate::admission::RETRY_AFTER;
+use crate::admission::{Permit, RETRY_AFTER};
 use crate::connection::{First, first_poll};
 use crate::connections::{InUse, Usage};
 use crate::host::OpenCall;
@@ -60,7 +60,7 @@ pub(crate) const PATH: &str = "/holm.v1.Database/Calls";
 /// Size in bytes after which a message takes no further answers.
 const ANSWERS_BYTES: usize = 32 << 10;
 
-/// Bytes of values from which further ones that wait on a stream are counted against the limit.
+/// Bytes of values that may wait on a stream without a reservation.
 const QUEUED_BYTES: usize = 1 << 20;
 
 /// An answer, the memory that is reserved for it, and the shard on another node that has given it.
@@ -293,18 +293,32 @@ impl Calls {
             && value.len() > SMALL_ANSWER_BYTES
             && done.room.is_none()
         {
-            let semaphore = &self.dispatch.host.semaphores.response_bytes;
-            if self.queued_bytes < QUEUED_BYTES {
-                self.queued_bytes += value.len();
-            } else if let Some(room) = semaphore.enter_if_spare(value.len()) {
-                done.room = Some(Room::new(room));
-            } else {
-                let what = "too many large answers wait for this client: ask for fewer at once";
-                let busy = Error::Busy { what: what.into(), retry_after: RETRY_AFTER };
-                done.answer.answer = Some(failure_of(busy));
+            match self.room_for(value.len()) {
+                Ok(room) => done.room = room.map(Room::new),
+                Err(busy) => {
+                    // The service has counted it as read, but its client sees a failure.
+                    self.dispatch.host.tell_refused(Operation::Get, &to_status(&busy));
+                    done.answer.answer = Some(failure_of(busy));
+                }
             }
         }
         self.done.push_back(done);
+    }
+
+    /// Returns the reservation for a value that has to wait, if it needs one.
+    fn room_for(&mut self, bytes: usize) -> Result<Option<Permit>, Error> {
+        let semaphore = &self.dispatch.host.semaphores.response_bytes;
+        if self.queued_bytes + bytes <= QUEUED_BYTES {
+            self.queued_bytes += bytes;
+            return Ok(None);
+        }
+        if self.done.is_empty() {
+            return semaphore.enter(bytes).map(Some);
+        }
+        semaphore.enter_if_spare(bytes).map(Some).ok_or_else(|| {
+            let what = "too many large answers wait for this client: ask for fewer at once";
+            Error::Busy { what: what.into(), retry_after: RETRY_AFTER }
+        })
     }
 
     fn cancel(&mut self, number: u64) {

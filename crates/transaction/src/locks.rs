@@ -165,21 +165,20 @@ impl LockTable {
         self.pass_on(party.held)
     }
 
-    /// Gives locks to the first in their lines, and returns those.
+    /// Gives locks to the next in their lines, and returns those. A claim may come before them.
     fn pass_on(&mut self, keys: Vec<Bytes>) -> Vec<TransactionId> {
         let mut granted = Vec::new();
         for key in keys {
-            let Some(lock) = self.locks.get_mut(&key) else { continue };
-            let Some(next) = lock.waiters.pop_front() else {
-                self.locks.remove(&key);
-                continue;
-            };
-            (lock.holder, lock.is_lent) = (next, false);
+            let Some(mut lock) = self.locks.remove(&key) else { continue };
+            let Some(next) = self.next_holder(&key, &lock.waiters) else { continue };
+            let place = lock.waiters.iter().position(|waiter| *waiter == next);
+            (lock.holder, lock.is_lent) = (next, place.is_none());
+            granted.extend(place.and_then(|place| lock.waiters.remove(place)));
             if let Some(party) = self.parties.get_mut(&next) {
-                party.waits_for = None;
-                party.held.push(key);
+                party.waits_for.take_if(|_| !lock.is_lent);
+                party.held.push(key.clone());
             }
-            granted.push(next);
+            self.locks.insert(key, lock);
         }
         granted
     }

@@ -3,6 +3,8 @@
 //! A claim stands for the locks of all free keys in a range. When another transaction asks for one
 //! of them, that lock is lent to the claimant first. So every wait is for a key, and deadlocks are
 //! found as ever. A transaction that has a lock inside the range is not held up by the claim.
+//! A key that is released there also goes to the claimant before those that have none: each would
+//! be inside then, and workers that go from key to key could keep the claimant waiting for ever.
 //!
 //! ```text
 //!   lock the first key ──► claim the range ──► lock each key that others hold there, in order
@@ -11,6 +13,7 @@
 //! Of two ranges that overlap, one has the first key of the other, so they take turns.
 
 use std::collections::VecDeque;
+use std::iter::successors;
 
 use base::{KeyRange, KeyspaceId, key};
 use bytes::Bytes;
@@ -97,6 +100,24 @@ impl LockTable {
         self.parties.entry(holder).and_modify(|party| party.held.push(key.clone()));
     }
 
+    /// Returns who gets a released key: one of its line, or a claimant to which it is lent. `None`
+    /// if the line is empty.
+    pub(super) fn next_holder(
+        &mut self,
+        key: &Bytes,
+        line: &VecDeque<TransactionId>,
+    ) -> Option<TransactionId> {
+        let first = *line.front()?;
+        let Some(claimant) = self.claimant(Some(first), key) else { return Some(first) };
+        if let Some(free) = line.iter().find(|id| self.claimant(Some(**id), key).is_none()) {
+            return Some(*free);
+        }
+        // If the claimant waits for one of the line, through any others, that would be a cycle.
+        let wanted = |id: &TransactionId| self.parties.get(id)?.waits_for.as_ref();
+        let path = successors(Some(claimant), |id| self.holder(wanted(id)?));
+        path.take(self.parties.len()).find(|id| wanted(id) == Some(key)).or(Some(claimant))
+    }
+
     /// Ends the claim that a transaction waits with; returns those that get a key lent for it.
     pub(super) fn give_claim_up(&mut self, id: TransactionId) -> Vec<TransactionId> {
         let has_ended = self.claims.remove(id, |stage| stage == Stage::Waiting);
@@ -167,5 +188,71 @@ mod tests {
             locks.release(id);
         }
         assert!(locks.is_empty());
+    }
+
+    struct Bed(Locks);
+
+    impl Bed {
+        fn key(name: &str) -> Bytes {
+            KeyspaceId(1).encode(name.as_bytes()).into()
+        }
+
+        fn ask(&self, id: u64, name: &str) -> Acquired {
+            lock(&self.0.table).acquire(TransactionId(id), Timestamp::ZERO, &Bed::key(name)).0
+        }
+
+        /// Returns true if the range is granted; otherwise the claimant waits for its next key.
+        fn claim(&self, id: u64, from: &'static str, to: &'static str) -> bool {
+            assert_eq!(self.ask(id, from), Acquired::Granted);
+            let (holder, keys) = (TransactionId(id), (from..to).into());
+            let next = self.0.claim(&Claim { holder, keyspace: KeyspaceId(1), keys });
+            next.inspect(|key| _ = lock(&self.0.table).acquire(holder, Timestamp::ZERO, key))
+                .is_none()
+        }
+
+        fn end(&self, id: u64) {
+            self.0.release(TransactionId(id));
+            self.0.check_invariants();
+        }
+
+        fn waits_for(&self, id: u64) -> Option<u64> {
+            self.0.waits_for(TransactionId(id)).map(|holder| holder.0)
+        }
+    }
+
+    /// Each newcomer got a key from the one before it, and with it the right to the next.
+    #[test]
+    fn a_released_key_lets_no_newcomer_into_a_claimed_range() {
+        let bed = Bed(Locks::default());
+        bed.ask(1, "j");
+        assert!(!bed.claim(9, "b", "z"));
+        assert_eq!((bed.ask(1, "k"), bed.ask(2, "k")), (Acquired::Granted, Acquired::Waiting));
+        bed.end(1);
+        assert_eq!(bed.waits_for(2), Some(9));
+        assert!(bed.claim(9, "b", "z"));
+        bed.end(9);
+        assert_eq!(lock(&bed.0.table).holder(&Bed::key("k")), Some(TransactionId(2)));
+    }
+
+    #[test]
+    fn it_goes_to_one_for_which_the_claimant_waits() {
+        let bed = Bed(Locks::default());
+        for (id, name) in [(1, "k"), (2, "c"), (3, "a"), (4, "k"), (3, "k"), (2, "a")] {
+            bed.ask(id, name);
+        }
+        assert!(!bed.claim(9, "b", "z"));
+        bed.end(1);
+        assert_eq!([9, 2, 3, 4].map(|id| bed.waits_for(id)), [Some(2), Some(3), None, Some(3)]);
+    }
+
+    /// The writer got into the range that was granted.
+    #[test]
+    fn a_key_that_was_lent_for_one_claim_is_lent_for_the_next() {
+        let bed = Bed(Locks::default());
+        bed.ask(1, "e");
+        assert!(!bed.claim(9, "a", "z") && bed.claim(1, "m", "p"));
+        assert_eq!((bed.ask(2, "n"), bed.waits_for(2)), (Acquired::Waiting, Some(9)));
+        bed.end(9);
+        assert_eq!(bed.waits_for(2), Some(1));
     }
 }
