@@ -293,7 +293,8 @@ impl Transaction {
 
     /// Takes a key's exclusive lock, after the transactions that asked earlier, and returns the
     /// key's value. The lock is held until the transaction ends. Use it for contended keys that
-    /// will be written.
+    /// will be written. An earlier [`Transaction::lock_range`] over the key comes first, with the
+    /// transactions that it waits for.
     ///
     /// # Errors
     /// `Deadlock`, `Conflict`, after which the transaction can only be rolled back; `ReadOnly`,

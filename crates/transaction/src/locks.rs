@@ -83,6 +83,8 @@ struct Party {
     /// each further key of such a range would take a search of all held ones.
     inside: Vec<Bytes>,
     waits_for: Option<Bytes>,
+    /// The claims with lower numbers were made before it began to wait.
+    after_claims: u64,
     /// Set when this transaction was chosen to break a cycle: the number of transactions in it.
     victim_of: Option<usize>,
 }
@@ -108,7 +110,9 @@ impl LockTable {
             return (Acquired::Granted, None);
         }
         lock.waiters.push_back(id);
-        self.party(id, age).waits_for = Some(key.clone());
+        let after_claims = self.claims.next_number();
+        let party = self.party(id, age);
+        (party.waits_for, party.after_claims) = (Some(key.clone()), after_claims);
         let mut circle = self.circle_through(id);
         let age = |at: &usize| (self.age_of(circle[*at]), circle[*at]);
         let Some(youngest) = (0..circle.len()).max_by_key(age) else {
@@ -135,6 +139,7 @@ impl LockTable {
             held: Vec::new(),
             inside: Vec::new(),
             waits_for: None,
+            after_claims: 0,
             victim_of: None,
         };
         self.parties.entry(id).or_insert_with(fresh)

@@ -13,6 +13,8 @@ pub(super) struct Claims {
     all: BTreeMap<u64, (Claim, Stage)>,
     by_holder: BTreeSet<(TransactionId, u64)>,
     by_key: BTreeMap<KeyspaceId, RangeIndex>,
+    /// The number of the next one.
+    next: u64,
 }
 
 impl std::fmt::Debug for Claims {
@@ -26,11 +28,17 @@ impl Claims {
         self.all.is_empty()
     }
 
+    /// Returns the number that the next claim gets.
+    pub(super) fn next_number(&self) -> u64 {
+        self.next
+    }
+
     /// Returns the stage of a claim, which is added as waiting if it is new.
     pub(super) fn stage_of(&mut self, claim: &Claim) -> &mut Stage {
         let known = self.numbers_of(claim.holder).find(|number| self.all[number].0 == *claim);
-        let number = known.unwrap_or(self.all.last_key_value().map_or(0, |(last, _)| last + 1));
+        let number = known.unwrap_or(self.next);
         let (_, stage) = self.all.entry(number).or_insert_with(|| {
+            self.next += 1;
             self.by_holder.insert((claim.holder, number));
             self.by_key.entry(claim.keyspace).or_default().insert(number, claim.keys.clone());
             (claim.clone(), Stage::Waiting)
@@ -51,7 +59,7 @@ impl Claims {
         }
         if self.is_empty() {
             // An emptied map keeps memory.
-            *self = Claims::default();
+            *self = Claims { next: self.next, ..Claims::default() };
         }
         !ended.is_empty()
     }
@@ -61,14 +69,15 @@ impl Claims {
         self.numbers_of(holder).map(|number| &self.all[&number].0)
     }
 
-    /// Returns the claims that have an engine's key, the oldest first.
-    pub(super) fn with_key(&self, key: &[u8]) -> impl Iterator<Item = &Claim> {
+    /// Returns the claims below a number that have an engine's key, the oldest first.
+    pub(super) fn with_key(&self, key: &[u8], below: u64) -> impl Iterator<Item = &Claim> {
         let mut found = Vec::new();
         if let Some((keyspace, key)) = key::decode(key)
             && let Some(index) = self.by_key.get(&keyspace)
         {
             index.find(|from| (key >= from).then_some(key), |number| found.push(number));
         }
+        found.retain(|number| *number < below);
         found.sort_unstable();
         found.into_iter().map(|number| &self.all[&number].0)
     }
@@ -107,7 +116,7 @@ mod tests {
                 }
             }
             let listed = || list.iter().map(|(claim, _)| claim);
-            assert!(claims.with_key(&key).eq(listed().filter(|it| it.covers(&key))));
+            assert!(claims.with_key(&key, u64::MAX).eq(listed().filter(|it| it.covers(&key))));
             assert!(claims.of(holder).eq(listed().filter(|it| it.holder == holder)));
         }
     }

@@ -3,8 +3,8 @@
 //! A claim stands for the locks of all free keys in a range. When another transaction asks for one
 //! of them, that lock is lent to the claimant first. So every wait is for a key, and deadlocks are
 //! found as ever. A transaction that has a lock inside the range is not held up by the claim.
-//! A key that is released there also goes to the claimant before those that have none: each would
-//! be inside then, and workers that go from key to key could keep the claimant waiting for ever.
+//! Others that ask after the claim also wait for it if the key is held and then released: each
+//! would be inside then, and workers that go from key to key could hold the claimant up for ever.
 //!
 //! ```text
 //!   lock the first key ──► claim the range ──► lock each key that others hold there, in order
@@ -56,10 +56,16 @@ impl LockTable {
         asker: Option<TransactionId>,
         key: &[u8],
     ) -> Option<TransactionId> {
-        self.holder(key).or_else(|| self.claimant(asker, key))
+        self.holder(key).or_else(|| self.claimant(asker, key, u64::MAX))
     }
 
-    fn claimant(&mut self, asker: Option<TransactionId>, key: &[u8]) -> Option<TransactionId> {
+    /// Returns the claimant that holds a transaction up, of the claims below a number.
+    fn claimant(
+        &mut self,
+        asker: Option<TransactionId>,
+        key: &[u8],
+        below: u64,
+    ) -> Option<TransactionId> {
         let is_lent = |key: &Bytes| self.locks.get(key).is_some_and(|lock| lock.is_lent);
         let mut is_inside = |claim: &Claim| {
             let Some(party) = asker.and_then(|id| self.parties.get_mut(&id)) else { return false };
@@ -71,7 +77,7 @@ impl LockTable {
             party.inside.extend(found.cloned());
             found.is_some()
         };
-        let mut claims = self.claims.with_key(key);
+        let mut claims = self.claims.with_key(key, below);
         Some(claims.find(|it| Some(it.holder) != asker && !is_inside(it))?.holder)
     }
 
@@ -81,7 +87,7 @@ impl LockTable {
         if self.claims.is_empty() {
             return;
         }
-        let holder = match (self.claimant(Some(asker), key), self.locks.get_mut(key)) {
+        let holder = match (self.claimant(Some(asker), key, u64::MAX), self.locks.get_mut(key)) {
             (Some(holder), None) => {
                 let lent = Lock { holder, waiters: VecDeque::new(), is_lent: true };
                 self.locks.insert(key.clone(), lent);
@@ -108,8 +114,12 @@ impl LockTable {
         line: &VecDeque<TransactionId>,
     ) -> Option<TransactionId> {
         let first = *line.front()?;
-        let Some(claimant) = self.claimant(Some(first), key) else { return Some(first) };
-        if let Some(free) = line.iter().find(|id| self.claimant(Some(**id), key).is_none()) {
+        let mut held_up_by = |id| {
+            let earlier = self.parties.get(&id)?.after_claims;
+            self.claimant(Some(id), key, earlier)
+        };
+        let Some(claimant) = held_up_by(first) else { return Some(first) };
+        if let Some(free) = line.iter().find(|id| held_up_by(**id).is_none()) {
             return Some(*free);
         }
         // If the claimant waits for one of the line, through any others, that would be a cycle.
@@ -237,12 +247,21 @@ mod tests {
     #[test]
     fn it_goes_to_one_for_which_the_claimant_waits() {
         let bed = Bed(Locks::default());
-        for (id, name) in [(1, "k"), (2, "c"), (3, "a"), (4, "k"), (3, "k"), (2, "a")] {
-            bed.ask(id, name);
-        }
+        [(1, "k"), (2, "c"), (3, "a")].into_iter().for_each(|(id, name)| _ = bed.ask(id, name));
         assert!(!bed.claim(9, "b", "z"));
+        [(4, "k"), (3, "k"), (2, "a")].into_iter().for_each(|(id, name)| _ = bed.ask(id, name));
         bed.end(1);
         assert_eq!([9, 2, 3, 4].map(|id| bed.waits_for(id)), [Some(2), Some(3), None, Some(3)]);
+    }
+
+    /// It may have a key of the range in another shard, for which the claimant would wait next.
+    #[test]
+    fn one_that_has_asked_before_the_claim_keeps_its_place() {
+        let bed = Bed(Locks::default());
+        assert_eq!((bed.ask(1, "k"), bed.ask(2, "k")), (Acquired::Granted, Acquired::Waiting));
+        assert!(!bed.claim(9, "b", "z"));
+        bed.end(1);
+        assert_eq!(bed.waits_for(9), Some(2));
     }
 
     /// The writer got into the range that was granted.
