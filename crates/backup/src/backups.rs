@@ -144,12 +144,11 @@ impl Backups {
         let key_check = key_check.as_deref().map(to_digits);
         let about = About { format: FORMAT, sealed: key.is_some(), key_check, id };
         match place.create(ABOUT, encode(&about)?).await? {
-            true => Ok(Backups {
-                place,
-                key: key.map(Arc::new),
-                id: about.id,
-                remembered: Mutex::default(),
-            }),
+            true => {
+                place.create_folders(&[SETS, PARTS, UNFINISHED])?;
+                let (key, remembered) = (key.map(Arc::new), Mutex::default());
+                Ok(Backups { place, key, id: about.id, remembered })
+            }
             // Another program was faster.
             false => match Backups::find(&place, key).await? {
                 Ok(found) => Ok(found),

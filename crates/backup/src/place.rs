@@ -89,6 +89,12 @@ impl Place {
         if path.is_empty() {
             return invalid("name a directory, or an object store as in s3://BUCKET/FOLDER");
         }
+        if path.is_file() {
+            return invalid(format!(
+                "{name}: this is a file, and backups are in a directory: an export is read by \
+                 `holm import`"
+            ));
+        }
         if may_create {
             directory::prepare(path).map_err(failed)?;
         }
@@ -359,6 +365,13 @@ impl Place {
             }
         };
         Ok(found.map_err(|error| told(&self.name, &error))?.map(|path| path.to_string()))
+    }
+
+    /// Creates folders in a directory for its owner alone. The directory may be open to all.
+    pub(crate) fn create_folders(&self, folders: &[&str]) -> Result<()> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        let created = folders.iter().try_for_each(|it| directory::prepare(&directory.join(it)));
+        created.map_err(|error| Error::of_place(self.name.clone(), error.to_string(), &error))
     }
 
     /// Deletes what is left of files in a directory that were never whole. They have a number sign

@@ -135,6 +135,16 @@ impl From<holm::Error> for Failure {
                      when the server can be reached again"
                 ),
             ),
+            // No command opens a database with a longer retention.
+            holm::Error::TooOld { asked, oldest } => Failure::with_code(
+                code,
+                format!(
+                    "timestamp {asked} is older than what is kept (from {oldest}, {}): read a \
+                     later one, or restore a backup. `holm holds set` and `holm start --retention` \
+                     keep more from now on",
+                    holm_backup::time::show(*oldest)
+                ),
+            ),
             _ => Failure::with_code(code, error.to_string()),
         }
     }

@@ -460,6 +460,7 @@ async fn a_backup_that_fails_before_its_first_file_holds_the_past_only_briefly()
     let mut world = World::new(12).await;
     world.work(5).await;
     let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    std::fs::remove_dir(world.target("b/parts")).unwrap();
     std::fs::write(world.target("b/parts"), "no folder").unwrap();
     backups.save(&world.db, &SaveOptions::default()).await.unwrap_err();
     let holds = world.db.holds().await.unwrap();

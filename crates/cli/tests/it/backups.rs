@@ -647,3 +647,22 @@ fn a_restore_of_one_keyspace_says_which_names_it_cannot_take() {
     let said = refusal("holm.restores");
     assert!(said.contains("choose another name"), "{said}");
 }
+
+/// The rows could be read by all users, in a directory that was there already.
+#[test]
+fn backups_are_for_their_owner_and_no_file_is_taken_for_them() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    std::fs::create_dir(bed.path.join("mounted")).unwrap();
+    bed.ok(&["backup", "mounted"]);
+    for folder in ["mounted/sets", "mounted/parts"] {
+        assert_eq!(bed.path.join(folder).metadata().unwrap().permissions().mode() & 0o77, 0);
+    }
+    bed.ok(&["export", "rows.csv"]);
+    for command in [&["backup", "rows.csv"][..], &["--db", "new", "restore", "rows.csv"]] {
+        let said = bed.holm(command, b"");
+        assert!(said.code == 1 && said.err.contains("this is a file"), "{said:?}");
+    }
+}
