@@ -34,6 +34,7 @@ const ABOUT: &str = "holm-backups.json";
 pub(crate) const SETS: &str = "sets";
 pub(crate) const PARTS: &str = "parts";
 pub(crate) const UNFINISHED: &str = "unfinished";
+const FOLDERS: [&str; 3] = [SETS, PARTS, UNFINISHED];
 
 /// What to do about a description that cannot be read.
 const ASIDE: &str = "to use the other backups, move it and its files in parts/ elsewhere";
@@ -100,7 +101,7 @@ impl Backups {
             return Ok(found);
         }
         // A missing bucket looks like a missing file, until it is listed.
-        place.any_name().await?;
+        place.any_name(&FOLDERS).await?;
         check_has_no_sets(&place, &new_id()?).await?;
         invalid(format!("{}: there are no backups here", place.name()))
     }
@@ -132,7 +133,7 @@ impl Backups {
             Err(key) => key,
         };
         let id = new_id()?;
-        if let Some(other) = place.any_name().await? {
+        if let Some(other) = place.any_name(&FOLDERS).await? {
             check_has_no_sets(&place, &id).await?;
             return invalid(format!(
                 "{}: there is something else here, {other:?}: name a place that is empty or not \
@@ -145,7 +146,7 @@ impl Backups {
         let about = About { format: FORMAT, sealed: key.is_some(), key_check, id };
         match place.create(ABOUT, encode(&about)?).await? {
             true => {
-                place.create_folders(&[SETS, PARTS, UNFINISHED])?;
+                place.create_folders(&FOLDERS)?;
                 let (key, remembered) = (key.map(Arc::new), Mutex::default());
                 Ok(Backups { place, key, id: about.id, remembered })
             }
@@ -438,7 +439,7 @@ impl Backups {
             named.extend(set.parts.into_iter().map(|part| part.name));
         }
         let mut bytes = 0;
-        for folder in [SETS, PARTS, UNFINISHED] {
+        for folder in FOLDERS {
             self.place.sweep(folder, oldest.into()).map_err(|error| Error::Place {
                 place: self.place.full(folder),
                 what: error.to_string(),

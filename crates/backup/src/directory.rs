@@ -4,6 +4,7 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use env::{Disk, RealDisk};
@@ -19,6 +20,13 @@ pub(crate) fn prepare(path: &Path) -> io::Result<()> {
         ),
         _ => error,
     })
+}
+
+/// Creates a folder that other users cannot enter, durably. Its group may, if the mask of the
+/// process allows that: nodes that share a directory can run as different users.
+pub(crate) fn create_folder(directory: &Path, name: &str) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o770).create(directory.join(name))?;
+    RealDisk.sync_dir(directory)
 }
 
 /// Returns true for the errors that link(2) gives on a file system without hard links.

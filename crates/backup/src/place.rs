@@ -90,10 +90,9 @@ impl Place {
             return invalid("name a directory, or an object store as in s3://BUCKET/FOLDER");
         }
         if path.is_file() {
-            return invalid(format!(
-                "{name}: this is a file, and backups are in a directory: an export is read by \
-                 `holm import`"
-            ));
+            let what =
+                "this is a file, and backups are in a directory: `holm import` reads an export";
+            return Err(Error::Place { place: name, what: what.into() });
         }
         if may_create {
             directory::prepare(path).map_err(failed)?;
@@ -348,12 +347,19 @@ impl Place {
         }
     }
 
-    /// Returns the name of something that is here, except for what any folder can have.
-    pub(crate) async fn any_name(&self) -> Result<Option<String>> {
-        let found = match self.directory {
-            Some(_) => self.store.list_with_delimiter(Some(&self.within)).await.map(|found| {
+    /// Returns the name of something that is here, except for what any folder can have, and
+    /// for these `folders` while they are empty.
+    pub(crate) async fn any_name(&self, folders: &[&str]) -> Result<Option<String>> {
+        let found = match &self.directory {
+            Some(at) => self.store.list_with_delimiter(Some(&self.within)).await.map(|found| {
+                let is_unused = |name: &str| {
+                    folders.contains(&name)
+                        && at.join(name).read_dir().is_ok_and(|mut all| all.next().is_none())
+                };
                 let files = found.objects.into_iter().map(|file| file.location);
-                let is_other = |it: &Path| !it.filename().is_some_and(comes_by_itself);
+                let is_other = |it: &Path| {
+                    !it.filename().is_some_and(|name| comes_by_itself(name) || is_unused(name))
+                };
                 files.chain(found.common_prefixes).find(is_other)
             }),
             // A folder of a store is an empty object, or a name that may outlast its objects.
@@ -367,10 +373,10 @@ impl Place {
         Ok(found.map_err(|error| told(&self.name, &error))?.map(|path| path.to_string()))
     }
 
-    /// Creates folders in a directory for its owner alone. The directory may be open to all.
+    /// Creates folders in a directory that are closed to other users. It may be open to all.
     pub(crate) fn create_folders(&self, folders: &[&str]) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        let created = folders.iter().try_for_each(|it| directory::prepare(&directory.join(it)));
+        let created = folders.iter().try_for_each(|it| directory::create_folder(directory, it));
         created.map_err(|error| Error::of_place(self.name.clone(), error.to_string(), &error))
     }
 

@@ -72,7 +72,12 @@ impl Backups {
                 match self.verify_set(set, checked.clone(), &mut progress).await {
                     // The log that has replaced it has its rows.
                     Err(_) if self.is_gone(&set.id).await? => continue 'listing,
-                    more => checked = more?,
+                    Ok(more) => checked = more,
+                    Err(error) => {
+                        let advice = "later backups may build on it: unless a full one has come \
+                                      since, make one with `holm backup --full`";
+                        return Err(error.advising(advice));
+                    }
                 }
                 read.insert(set.id.clone());
             }

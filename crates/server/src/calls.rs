@@ -81,7 +81,7 @@ pub(crate) struct Calls {
     running: FuturesUnordered<Running>,
     /// Answers that have not been sent.
     done: VecDeque<Done>,
-    /// Of the values without a reservation, since that was last empty.
+    /// Of the first values since that was last empty, which need no spare memory.
     queued_bytes: usize,
     /// Held while there are calls, so that the connection is not closed as idle.
     in_use: Option<InUse>,
@@ -308,12 +308,9 @@ impl Calls {
     /// Returns the reservation for a value that has to wait, if it needs one.
     fn room_for(&mut self, bytes: usize) -> Result<Option<Permit>, Error> {
         let semaphore = &self.dispatch.host.semaphores.response_bytes;
-        if self.queued_bytes + bytes <= QUEUED_BYTES {
+        if self.queued_bytes < QUEUED_BYTES {
             self.queued_bytes += bytes;
-            return Ok(None);
-        }
-        if self.done.is_empty() {
-            return semaphore.enter(bytes).map(Some);
+            return (self.queued_bytes > QUEUED_BYTES).then(|| semaphore.enter(bytes)).transpose();
         }
         semaphore.enter_if_spare(bytes).map(Some).ok_or_else(|| {
             let what = "too many large answers wait for this client: ask for fewer at once";

@@ -315,11 +315,7 @@ fn verify(context: &mut Context, place: &Place) -> Result {
     let backups = runtime.block_on(Backups::open(&place.target, place.key.read()?))?;
     let bar = progress::bytes(None);
     let checked = backups.verify(|so_far| bar.set_position(so_far.bytes));
-    let checked = runtime.block_on(watched(&backups, checked)).map_err(|error| {
-        let failure = Failure::from(error);
-        let advice = ". Later backups may build on it: make a new one with `holm backup --full`";
-        if failure.is_code(Code::Damaged) { failure.and(advice) } else { failure }
-    })?;
+    let checked = runtime.block_on(watched(&backups, checked))?;
     bar.finish_and_clear();
     if context.output.is_json() {
         return context.output.json(&json!({
