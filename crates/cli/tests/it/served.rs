@@ -80,8 +80,9 @@ impl Served {
         // On a busy machine, the other threads go on until the one that takes the signal runs.
         let state = format!("/proc/{}/status", self.child.id());
         let runs = |status: String| ["State:\tR", "State:\tS"].iter().any(|it| status.contains(it));
-        while name == "-STOP" && std::fs::read_to_string(&state).is_ok_and(runs) {
-            std::thread::sleep(std::time::Duration::from_millis(1));
+        if name == "-STOP" {
+            let is_suspended = || !std::fs::read_to_string(&state).is_ok_and(runs);
+            crate::cluster::until_true("the server is suspended", is_suspended);
         }
     }
 
